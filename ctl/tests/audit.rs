@@ -1,10 +1,9 @@
-//! Tests of the audit commands on logs written by the audit crate.
+//! Tests of `audit verify` on logs written by the audit crate.
 
 use std::{
     fs,
-    io::{BufRead, BufReader},
-    path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
+    path::Path,
+    process::{Command, Output},
     time::{Duration, SystemTime},
 };
 
@@ -100,18 +99,15 @@ impl Log {
     }
 }
 
-fn holdfastctl(arguments: &[&str], folder: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));
-    command.args(arguments).env_clear().current_dir(folder);
-    command
-}
-
 fn run(arguments: &[&str], folder: &Path) -> (Option<i32>, String, String) {
     let Output {
         status,
         stdout,
         stderr,
-    } = holdfastctl(arguments, folder)
+    } = Command::new(env!("CARGO_BIN_EXE_holdfastctl"))
+        .args(arguments)
+        .env_clear()
+        .current_dir(folder)
         .output()
         .expect("the binary runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -206,65 +202,16 @@ fn verify_reports_a_modified_or_truncated_log() {
 }
 
 #[test]
-fn grep_prints_the_records_that_match_its_filters() {
-    let folder = Log::start().stop();
-    let lines = |arguments: &[&str]| {
-        let (code, out, err) = run(
-            &[&["audit", "grep", "."], arguments].concat(),
-            folder.path(),
-        );
-        assert_eq!(err, "", "{arguments:?}");
-        assert_eq!(
-            code,
-            Some(if out.is_empty() { 1 } else { 0 }),
-            "{arguments:?}"
-        );
-        let whole = |line: &str| line.starts_with('{') && line.ends_with('}');
-        assert!(out.lines().all(whole), "{out}");
-        out.lines().count()
-    };
-    for (arguments, count) in [
-        (&[][..], 3),
-        (&["--principal", "alice"], 1),
-        (&["--principal", ""], 1),
-        (&["--principal", "al*"], 1),
-        (&["--principal", "al"], 0),
-        (&["--rpc", "KV/*"], 3),
-        (&["--rpc", "KV/Put"], 2),
-        (&["--rpc", "KV/Put", "--principal", "bob"], 0),
-        (&["--outcome", "denied"], 1),
-        (&["--outcome", "Unavailable"], 1),
-        (&["--tenant", "default"], 3),
-        (&["--tenant", "other"], 0),
-        (&["--key-prefix", "a/"], 2),
-        (&["--key-prefix", "a/2"], 1),
-        (&["--since", "2020", "--until", "2999-12"], 3),
-        (&["--until", "2020-01-01T00:00:00Z"], 0),
-    ] {
-        assert_eq!(lines(arguments), count, "{arguments:?}");
-    }
-}
-
-#[test]
 fn invalid_audit_arguments_get_a_specific_error() {
     let folder = Log::start().stop();
-    fs::write(folder.path().join("other.log"), "").expect("written");
     for (arguments, error) in [
         (
             &["audit", "verify"][..],
             "the following required arguments were not provided",
         ),
         (
-            &["audit", "grep", "missing"],
+            &["audit", "verify", "missing"],
             "cannot read missing: entity not found",
-        ),
-        (
-            &["audit", "tail", "."],
-            "audit tail needs exactly one log, but there are audit.log, other.log",
-        ),
-        (
-            &["audit", "tail", "-n", "-1", "audit.log"],
-            "--lines must not be negative",
         ),
         (
             &["audit", "verify", "--public-key", "keys,audit.log", "."],
@@ -278,14 +225,6 @@ fn invalid_audit_arguments_get_a_specific_error() {
             &["audit", "verify", "--expect", "5", "audit.log"],
             "--expect \"5\": expected a position in an audit chain",
         ),
-        (
-            &["audit", "grep", "--outcome", "bad", "audit.log"],
-            "--outcome \"bad\": expected ok, denied, failed",
-        ),
-        (
-            &["audit", "grep", "--since", "yesterday", "audit.log"],
-            "--since \"yesterday\": expected a time such as",
-        ),
     ] {
         let (code, out, err) = run(arguments, folder.path());
         assert_eq!((code, out.as_str()), (Some(128), ""), "{arguments:?}");
@@ -294,30 +233,4 @@ fn invalid_audit_arguments_get_a_specific_error() {
     let (code, _, err) = run(&["audit", "verify", ".", "-w", "fields"], folder.path());
     assert_eq!(code, Some(4));
     assert_eq!(err, "Error: fields not supported as output format\n");
-}
-
-#[test]
-fn the_end_of_a_log_is_shown_and_followed() {
-    let log = Log::start();
-    let folder: PathBuf = log.folder.path().to_owned();
-    let (code, out, _) = run(&["audit", "tail", "-n", "2", "audit.log"], &folder);
-    assert_eq!(code, Some(0));
-    let shown: Vec<&str> = out.lines().collect();
-    assert_eq!(shown.len(), 2, "{out}");
-    assert!(
-        shown[0].contains("\"bob\"") && shown[1].contains("\"b\""),
-        "{out}"
-    );
-
-    let mut child = holdfastctl(&["audit", "tail", "-f", "-n1", "."], &folder)
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary runs");
-    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-    let mut next = || lines.next().expect("a line").expect("readable");
-    assert!(next().contains("\"b\""));
-    log.record(Some("carol"), "KV/Put", b"c", Outcome::Ok);
-    assert!(next().contains("\"carol\""));
-    child.kill().expect("killed");
-    child.wait().expect("ended");
 }

@@ -11,7 +11,7 @@
 //!    buffers every few milliseconds and hands them to the sinks.
 //!
 //! Each sink has its own thread, bounded queue and deadline, so a slow or failing sink blocks
-//! nothing else. [`read`] verifies, follows and searches files.
+//! nothing else. [`read`] verifies and searches files.
 //!
 //! Invariants: records never contain values or secrets. Every buffer and queue is bounded. Dropped
 //! records are counted, and the log itself states how many. The crate uses threads only, no async

@@ -1,6 +1,6 @@
 //! Reads a file line by line, with a maximum line length.
 
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read};
 
 /// Well above the longest record, which has 56 KiB.
 pub(crate) const MAX_LINE_BYTES: usize = 128 << 10;
@@ -49,21 +49,6 @@ impl<R: Read> Lines<R> {
             is_in_long_line: false,
             buffer: Vec::new(),
         }
-    }
-
-    pub(crate) fn get_ref(&self) -> &R {
-        self.source.get_ref()
-    }
-
-    /// Seeks to a line that begins at `offset`. Line numbers continue.
-    pub(crate) fn seek(&mut self, offset: u64) -> io::Result<()>
-    where
-        R: Seek,
-    {
-        self.source.seek(SeekFrom::Start(offset))?;
-        self.offset = offset;
-        self.is_in_long_line = false;
-        Ok(())
     }
 
     /// Offset of the next line.

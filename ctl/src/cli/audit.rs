@@ -1,4 +1,4 @@
-//! Commands that read audit log files.
+//! Commands that verify and search the audit log.
 
 use std::path::PathBuf;
 
@@ -6,13 +6,6 @@ use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
 #[derive(Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Print the records that match all flags, unchanged: one JSON document per line.
-    ///
-    /// --principal, --rpc and --tenant match a prefix if they end in *. Exits with 1 if no record
-    /// matches.
-    Grep(AuditGrepArgs),
-    /// Print the last records, unchanged: one JSON document per line.
-    Tail(AuditTailArgs),
     /// Check that no record was changed, added or removed.
     ///
     /// Exits with 0 only if every line is in the hash chain and covered by a checkpoint signed with
@@ -22,7 +15,7 @@ pub(crate) enum AuditCommand {
 }
 
 #[derive(Args)]
-pub(crate) struct AuditFilter {
+pub(crate) struct TenantAuditArgs {
     /// Only requests with this outcome: ok, denied, failed or the name of a gRPC status code.
     #[arg(long)]
     pub(crate) outcome: Option<String>,
@@ -39,12 +32,6 @@ pub(crate) struct AuditFilter {
     /// Only records up to this time; 2026-01 means the end of that month.
     #[arg(long)]
     pub(crate) until: Option<String>,
-}
-
-#[derive(Args)]
-pub(crate) struct TenantAuditArgs {
-    #[command(flatten)]
-    pub(crate) filter: AuditFilter,
     /// Only requests that may concern this key, also as part of a range.
     #[arg(long, value_name = "KEY", conflicts_with = "key_prefix")]
     pub(crate) key_name: Option<String>,
@@ -60,40 +47,6 @@ pub(crate) struct TenantAuditArgs {
     /// Only warn about gaps, and about members that do not answer.
     #[arg(long)]
     pub(crate) allow_partial: bool,
-}
-
-#[derive(Args)]
-pub(crate) struct AuditGrepArgs {
-    /// Files or directories.
-    #[arg(required = true)]
-    pub(crate) paths: Vec<PathBuf>,
-    /// Only requests on keys with this prefix.
-    #[arg(long)]
-    pub(crate) key_prefix: Option<String>,
-    /// Only records with the hash of this key; needs --hash-key-file.
-    #[arg(long, value_name = "KEY")]
-    pub(crate) hashed_key: Option<String>,
-    /// The members' --audit-hash-key-file.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) hash_key_file: Option<PathBuf>,
-    /// Only requests to this tenant, by name or UID.
-    #[arg(long)]
-    pub(crate) tenant: Option<String>,
-    #[command(flatten)]
-    pub(crate) filter: AuditFilter,
-}
-
-#[derive(Args)]
-pub(crate) struct AuditTailArgs {
-    /// The files of one log, or its directory.
-    #[arg(required = true)]
-    pub(crate) paths: Vec<PathBuf>,
-    /// Wait for new records and print them; follows rotation.
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Number of records to print first.
-    #[arg(short = 'n', long, default_value_t = 10)]
-    pub(crate) lines: i64,
 }
 
 #[derive(Args)]

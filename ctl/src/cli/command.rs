@@ -181,10 +181,10 @@ pub(crate) enum Command {
     /// Manage tenants, each with its own keys, users and limits (Holdfast only).
     #[command(subcommand)]
     Tenant(tenant::TenantCommand),
-    /// Read audit log files, without a server (Holdfast only).
+    /// Verify audit log files, without a server (Holdfast only).
     ///
-    /// A directory selects all audit logs in it. A log includes its rotated files; grep and verify
-    /// also read its retained logs.
+    /// A directory selects all audit logs in it. A log includes its rotated files and its
+    /// retained logs.
     #[command(subcommand)]
     Audit(audit::AuditCommand),
     /// Manage the keys that sign tokens (Holdfast only).

@@ -1,4 +1,4 @@
-//! audit verify, tail and grep. They read audit log files and need no server.
+//! `audit verify`. It reads audit log files and needs no server.
 
 use std::{
     collections::BTreeMap,
@@ -7,18 +7,17 @@ use std::{
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
-    str::FromStr,
 };
 
 use holdfast_audit::{
-    HashKey, PublicKey,
-    read::{self, Filter, VerifyOptions},
+    Position, PublicKey,
+    read::{self, VerifyOptions},
 };
 
 use super::{bad_arguments, items};
 use crate::{
     Exit, Failure,
-    cli::{AuditCommand, AuditGrepArgs, AuditTailArgs, AuditVerifyArgs},
+    cli::{AuditCommand, AuditVerifyArgs},
     go_syntax::quote,
     output::{self, CommandOutput, Style, Verified},
 };
@@ -30,15 +29,13 @@ const ROTATED_DIGITS: usize = 20;
 
 pub(super) fn run(command: &AuditCommand, style: Style) -> Result<(), Failure> {
     match command {
-        AuditCommand::Grep(args) => grep(args),
-        AuditCommand::Tail(args) => tail(args),
         AuditCommand::Verify(args) => verify(args, style),
     }
 }
 
 fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
-    let logs = find_logs("audit verify", &args.paths)?;
-    let expect = parse_flag("expect", &args.expect)?;
+    let logs = find_logs(&args.paths)?;
+    let expect = args.expect.as_deref().map(position).transpose()?;
     if expect.is_some() && logs.len() > 1 {
         return bad_arguments("--expect needs exactly one log");
     }
@@ -79,96 +76,9 @@ fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
     }
 }
 
-fn tail(args: &AuditTailArgs) -> Result<(), Failure> {
-    let Ok(count) = usize::try_from(args.lines) else {
-        return bad_arguments("--lines must not be negative");
-    };
-    let logs = find_logs("audit tail", &args.paths)?;
-    let [log] = logs.as_slice() else {
-        let names: Vec<_> = logs.iter().map(|log| log.path.to_string_lossy()).collect();
-        return bad_arguments(format!(
-            "audit tail needs exactly one log, but there are {}",
-            names.join(", ")
-        ));
-    };
-    for entry in read::tail(&log.path, count, args.follow).map_err(unreadable)? {
-        print(&entry.map_err(unreadable)?.line)?;
-    }
-    Ok(())
-}
-
-fn grep(args: &AuditGrepArgs) -> Result<(), Failure> {
-    let filter = filter(args)?;
-    let hashed = match (&args.hashed_key, &args.hash_key_file) {
-        (Some(name), Some(path)) => match HashKey::read(path) {
-            Ok(key) => Some((key, name.as_bytes())),
-            Err(error) => return bad_arguments(format!("{}: {error}", path.display())),
-        },
-        (None, None) => None,
-        _ => return bad_arguments("give both --hashed-key and --hash-key-file"),
-    };
-    let mut found = false;
-    let mut show = |entry: &read::Entry| {
-        let hash = hashed.as_ref().map(|(key, name)| entry.hash_of(key, name));
-        if hash.is_some_and(|hash| !entry.line.contains(&hash)) {
-            return Ok(());
-        }
-        found = true;
-        print(&entry.line)
-    };
-    for log in find_logs("audit grep", &args.paths)? {
-        // Single rotated files are read directly. A whole log is read in pages, through a cursor.
-        if !log.is_whole() {
-            for entry in read::grep(&log.files, filter.clone()) {
-                show(&entry.map_err(unreadable)?)?;
-            }
-            continue;
-        }
-        let mut cursor = read::Cursor::default();
-        while !cursor.is_done() {
-            for entry in cursor.next_page(&log.path, &filter).map_err(unreadable)? {
-                show(&entry)?;
-            }
-        }
-    }
-    if found {
-        Ok(())
-    } else {
-        Err(Failure::reported(Exit::Error))
-    }
-}
-
-fn print(line: &str) -> Result<(), Failure> {
-    output::write_stdout(format!("{}\n", line.trim_end_matches('\n')).as_bytes())
-}
-
-fn filter(args: &AuditGrepArgs) -> Result<Filter, Failure> {
-    // An empty value is also a filter: it matches unauthenticated requests.
-    Ok(Filter {
-        principal: args.filter.principal.as_deref().map(Into::into),
-        rpc: args.filter.rpc.as_deref().map(Into::into),
-        tenant: args.tenant.as_deref().map(Into::into),
-        owner: None,
-        outcome: parse_flag("outcome", &args.filter.outcome)?,
-        key_prefix: args.key_prefix.clone().map(String::into_bytes),
-        since: parse_flag("since", &args.filter.since)?,
-        until: parse_flag("until", &args.filter.until)?,
-        ..Filter::default()
-    })
-}
-
-/// The parsed value of a flag; `None` if it is not set.
-fn parse_flag<T: FromStr<Err: Display>>(
-    name: &str,
-    text: &Option<String>,
-) -> Result<Option<T>, Failure> {
-    let Some(text) = text else {
-        return Ok(None);
-    };
-    match text.parse() {
-        Ok(value) => Ok(Some(value)),
-        Err(error) => bad_arguments(format!("--{name} {}: {error}", quote(text.as_bytes()))),
-    }
+fn position(text: &str) -> Result<Position, Failure> {
+    text.parse()
+        .or_else(|error| bad_arguments(format!("--expect {}: {error}", quote(text.as_bytes()))))
 }
 
 fn public_keys(files: &[String]) -> Result<Vec<PublicKey>, Failure> {
@@ -202,23 +112,18 @@ struct AuditLog {
 }
 
 impl AuditLog {
-    /// Whether the log itself was selected, and not only rotated files of it.
-    fn is_whole(&self) -> bool {
-        self.files.last() == Some(&self.path)
-    }
-
-    /// The retained logs that are read with it.
+    /// The retained logs that are read with it: none if only rotated files were selected.
     fn retained(&self) -> Result<Vec<(PathBuf, Vec<PathBuf>)>, Failure> {
-        match self.is_whole() {
-            true => read::retained(&self.path).map_err(unreadable),
-            false => Ok(Vec::new()),
+        if self.files.last() != Some(&self.path) {
+            return Ok(Vec::new());
         }
+        read::retained(&self.path).map_err(unreadable)
     }
 }
 
 /// Resolves files and directories to logs. Files of the same log, such as from the shell pattern
 /// `audit.log*`, are grouped.
-fn find_logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<AuditLog>, Failure> {
+fn find_logs(arguments: &[PathBuf]) -> Result<Vec<AuditLog>, Failure> {
     let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
     for path in arguments {
         let failed = |error: io::Error| {
@@ -247,7 +152,7 @@ fn find_logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<AuditLog>, Fail
             .extend(files);
     }
     if logs.is_empty() {
-        return bad_arguments(format!("{command}: no audit log found"));
+        return bad_arguments("audit verify: no audit log found");
     }
     let in_order = logs.into_iter().map(|(path, files)| {
         let mut files: Vec<PathBuf> = files.iter().map(|file| normalize_path(file)).collect();
@@ -317,7 +222,7 @@ mod tests {
             File::create(path(name)).unwrap();
         }
         let found = |arguments: &[PathBuf]| -> Vec<(PathBuf, Vec<PathBuf>)> {
-            let logs = find_logs("audit verify", arguments).unwrap();
+            let logs = find_logs(arguments).unwrap();
             logs.into_iter().map(|log| (log.path, log.files)).collect()
         };
         let all = vec![path(older), path(old), path("audit.log")];
@@ -329,10 +234,10 @@ mod tests {
         let other = (path("other.log"), vec![path("other.log")]);
         assert_eq!(found(&[path("")]), [whole.to_vec(), vec![other]].concat());
 
-        assert!(find_logs("audit verify", &[]).is_err());
-        assert!(find_logs("audit verify", &[path("nothing")]).is_err());
+        assert!(find_logs(&[]).is_err());
+        assert!(find_logs(&[path("nothing")]).is_err());
         let empty = tempfile::tempdir().unwrap();
         let empty = empty.path().to_owned();
-        assert!(find_logs("audit verify", &[empty]).is_err());
+        assert!(find_logs(&[empty]).is_err());
     }
 }

@@ -8,17 +8,14 @@ use crate::{Exit, Failure, cli::TenantAuditArgs, connect::Retry, output};
 const OLD_MEMBER: &str = "this member runs Holdfast 0.1.0, which reports no gaps, and ignores --key-name, --key-prefix, --certificate and --changes: ask an upgraded member";
 
 pub(super) async fn run(context: &Context<'_>, args: &TenantAuditArgs) -> Result<(), Failure> {
-    let (filter, key) = (
-        &args.filter,
-        args.key_name.as_ref().or(args.key_prefix.as_ref()),
-    );
+    let key = args.key_name.as_ref().or(args.key_prefix.as_ref());
     // An empty name is also a condition: it matches unauthenticated requests.
     let request = TenantAuditRequest {
-        since: filter.since.clone().unwrap_or_default(),
-        until: filter.until.clone().unwrap_or_default(),
-        principal: filter.principal.clone(),
-        rpc: filter.rpc.clone(),
-        outcome: filter.outcome.clone().unwrap_or_default(),
+        since: args.since.clone().unwrap_or_default(),
+        until: args.until.clone().unwrap_or_default(),
+        principal: args.principal.clone(),
+        rpc: args.rpc.clone(),
+        outcome: args.outcome.clone().unwrap_or_default(),
         allow_partial: args.allow_partial,
         key: key.cloned().unwrap_or_default().into(),
         key_is_prefix: args.key_prefix.is_some(),
@@ -51,7 +48,7 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantAuditArgs) -> Result
     }
     // The coverage says which period the records cover. Only a member of 0.1.0 sends none.
     if !has_coverage {
-        let needs_gaps = (filter.since.is_some() || filter.until.is_some()) && !args.allow_partial;
+        let needs_gaps = (args.since.is_some() || args.until.is_some()) && !args.allow_partial;
         if needs_gaps || key.is_some() || args.certificate.is_some() || args.changes {
             return Err(Failure::new(Exit::Error, OLD_MEMBER));
         }

@@ -3,25 +3,13 @@
 use super::{create, metrics::records};
 use holdfast_harness::{
     PATIENCE, denied, eventually,
-    security::{AuditFile, Site, holdfastctl},
+    security::{AuditFile, Site},
     wire::{IntoOp, always, get, put},
 };
 use holdfast_proto::admin::TenantAuditRequest;
-use std::{fs, process::Command};
+use std::fs;
 
 const RULES: &str = "rules: [{rpc: KV/Put, level: keys, delivery: strict}, {level: keys}]";
-
-/// The number of records that `holdfastctl audit grep` finds.
-fn found(file: &AuditFile, flags: &[&str]) -> usize {
-    let mut grep = Command::new(holdfastctl());
-    let output = grep
-        .args(["audit", "grep"])
-        .args(flags)
-        .arg(&file.0)
-        .output()
-        .unwrap();
-    String::from_utf8_lossy(&output.stdout).lines().count()
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() {
@@ -82,12 +70,6 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
     drop((root, hostile, bob, mallory));
     tokio::task::block_in_place(|| server.server.terminate());
 
-    assert_eq!(found(&file, &["--rpc=Auth/RoleAdd"]), 2 * ROUNDS);
-    assert_eq!(found(&file, &["--principal=bob"]), ROUNDS);
-    assert_eq!(
-        found(&file, &["--rpc=KV/Put", "--tenant=default"]),
-        2 * ROUNDS
-    );
     let verdict = file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
     // The main log has lost its first records. The *retained* logs, which keep important records

@@ -142,39 +142,29 @@ impl Coverage {
             self.follows_damage |= !entry.line.is_empty();
             return;
         }
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Event {
-            r#type: String,
-            has_data: bool,
-        }
-        let event: Event = match entry.kind {
-            Kind::Event => serde_json::from_str(&entry.line).unwrap_or_default(),
-            Kind::Rpc | Kind::Unknown => Event::default(),
-        };
-        let (kind, time) = (event.r#type.as_str(), entry.time.as_str());
+        let (kind, time) = (entry.kind, entry.time.as_str());
         // A new log is complete only if it begins with the start of a member without data.
-        if self.phase == WriterPhase::NewLog && (kind != "start" || event.has_data) {
+        if self.phase == WriterPhase::NewLog && (kind != Kind::Start || entry.has_data) {
             self.add(GapCause::Restore, String::new(), time, filter);
         }
         let follows_damage = std::mem::take(&mut self.follows_damage);
         // A process that starts without a `stop` line before it follows a crash.
         let cause = match (kind, self.phase) {
-            ("resumed", WriterPhase::Starting | WriterPhase::Running)
-            | ("start", WriterPhase::Running) => Some(GapCause::Crash),
-            ("lost", _) => Some(GapCause::Drop),
+            (Kind::Resumed, WriterPhase::Starting | WriterPhase::Running)
+            | (Kind::Start, WriterPhase::Running) => Some(GapCause::Crash),
+            (Kind::Lost, _) => Some(GapCause::Drop),
             _ => follows_damage.then_some(GapCause::Damage),
         };
         if let Some(cause) = cause {
             self.add_since_latest(cause, time, filter);
         }
         self.phase = match kind {
-            "resumed" => WriterPhase::Starting,
-            "stop" => WriterPhase::Stopped,
+            Kind::Resumed => WriterPhase::Starting,
+            Kind::Stop => WriterPhase::Stopped,
             _ => WriterPhase::Running,
         };
         // The clock may have been set back before a start.
-        if kind == "start" || *time > *self.latest {
+        if kind == Kind::Start || *time > *self.latest {
             time.clone_into(&mut self.latest);
         }
     }
@@ -240,7 +230,7 @@ mod tests {
                 "restart" => format!(r#"{{"type":"start","time":"{time}","has_data":true}}"#),
                 kind => format!(r#"{{"type":"{kind}","time":"{time}"}}"#),
             };
-            coverage.observe(&Entry::parse(&line).unwrap(), &filter);
+            coverage.observe(&Entry::read(line.as_bytes()).unwrap(), &filter);
         }
         coverage.end(false, &filter);
         coverage.gaps.iter().map(|gap| gap.cause).collect()

@@ -1,21 +1,13 @@
-//! Searches audit files.
+//! The conditions of a search.
 
-use std::{
-    fmt,
-    fs::File,
-    path::{Path, PathBuf},
-    str::FromStr,
-    sync::Arc,
-};
+use std::{fmt, str::FromStr};
 
-use super::{Entry, Kind, ReadError, Text, key_filter::KeyFilter, opening::LogFiles, owner::Owner};
-use crate::{
-    Code,
-    chain::NodeIdentity,
-    lines::{LineShape, Lines},
-    record::OutcomeClass,
-    rules::Pattern,
+use super::{
+    entry::{Entry, Kind, Text},
+    key_filter::KeyFilter,
+    owner::Owner,
 };
+use crate::{Code, chain::NodeIdentity, record::OutcomeClass, rules::Pattern};
 
 /// Conditions that a request must meet; all given ones must match. An empty filter matches every
 /// request.
@@ -25,15 +17,12 @@ pub struct Filter {
     pub principal: Option<NamePattern>,
     /// The RPC: `KV/Put`, `KV/*`.
     pub rpc: Option<NamePattern>,
-    /// The tenant's name or UID.
+    /// The tenant's name.
     pub tenant: Option<NamePattern>,
     /// The tenant that searches, if it may only see its own records.
     pub owner: Option<Owner>,
     /// The outcome. Begin records have none and do not match.
     pub outcome: Option<OutcomeFilter>,
-    /// A range of the request contains keys with this prefix. Records without keys or with hashed
-    /// keys do not match.
-    pub key_prefix: Option<Vec<u8>>,
     /// Earliest time.
     pub since: Option<TimePrefix>,
     /// Latest time.
@@ -104,18 +93,11 @@ impl Filter {
         entry.kind == Kind::Rpc
             && name_matches(&self.principal, &entry.principal)
             && name_matches(&self.rpc, &entry.rpc)
-            && match self.tenant.as_ref().and_then(|pattern| pattern.0.uid()) {
-                None => name_matches(&self.tenant, &entry.tenant),
-                uid => uid == entry.tenant_uid,
-            }
+            && name_matches(&self.tenant, &entry.tenant)
             && match self.outcome {
                 None => true,
                 Some(OutcomeFilter::Class(class)) => entry.class.as_deref() == Some(class.name()),
                 Some(OutcomeFilter::Code(code)) => entry.outcome.as_deref() == Some(code.name()),
-            }
-            && match &self.key_prefix {
-                None => true,
-                Some(prefix) => entry.keys().any(|span| span.touches(prefix)),
             }
             && self.overlaps(&entry.time, &entry.time)
             && self.keys.as_ref().is_none_or(|keys| keys.may_match(entry))
@@ -206,66 +188,4 @@ pub enum FilterError {
     /// Not a time or its first part.
     #[error("expected a time such as 2026-11-20T10:15:00Z (UTC), or the beginning of one")]
     Time,
-}
-
-/// Finds all requests that match a filter. `files` are from [`super::files`]; the log may be
-/// written meanwhile.
-pub fn grep(files: &[PathBuf], filter: Filter) -> Grep {
-    Grep {
-        files: LogFiles::new(files),
-        filter,
-        open_file: None,
-    }
-}
-
-/// The iterator of [`grep`]. After an error it continues with the next file.
-pub struct Grep {
-    files: LogFiles,
-    filter: Filter,
-    open_file: Option<(Arc<Path>, Lines<File>)>,
-}
-
-impl Grep {
-    /// Reads the next line, and returns its entry if that matches. `None` at the end.
-    ///
-    /// # Errors
-    /// A file cannot be read. The next call continues with the next file.
-    fn next_line(&mut self) -> Option<Result<Option<Entry>, ReadError>> {
-        let Some((path, lines)) = &mut self.open_file else {
-            let opened = self.files.next()?;
-            return Some(opened.map(|opened| {
-                self.open_file = Some((opened.path.into(), Lines::new(opened.file, 0)));
-                None
-            }));
-        };
-        match lines.next() {
-            Ok(None) => self.open_file = None,
-            Ok(Some(line)) if line.shape != LineShape::Whole => {}
-            Ok(Some(line)) => {
-                let text = line.bytes.strip_suffix(b"\n").unwrap_or(line.bytes);
-                let entry = Entry::read(path, text);
-                return Some(Ok(entry.and_then(|entry| self.filter.select(entry, None))));
-            }
-            Err(source) => {
-                let path = path.to_path_buf();
-                self.open_file = None;
-                return Some(Err(ReadError { path, source }));
-            }
-        }
-        Some(Ok(None))
-    }
-}
-
-impl Iterator for Grep {
-    type Item = Result<Entry, ReadError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            match self.next_line()? {
-                Ok(None) => {}
-                Ok(Some(entry)) => return Some(Ok(entry)),
-                Err(error) => return Some(Err(error)),
-            }
-        }
-    }
 }

@@ -86,7 +86,8 @@ mod tests {
             (r#""rpc":"KV/Put""#, [true, true]),
             (r#""rpc":"KV/Range""#, [false, false]),
         ] {
-            let entry = Entry::parse(&format!(r#"{{"type":"rpc","time":"1",{fields}}}"#)).unwrap();
+            let line = format!(r#"{{"type":"rpc","time":"1",{fields}}}"#);
+            let entry = Entry::read(line.as_bytes()).unwrap();
             let found = [&key, &KeyFilter::Prefix(b"k".into())].map(|it| it.may_match(&entry));
             assert_eq!(found, expected, "{fields}");
         }

@@ -1,4 +1,4 @@
-//! Reading audit files: verification, following and search.
+//! Reading audit files: verification and search.
 
 mod coverage;
 mod entry;
@@ -7,7 +7,6 @@ mod key_filter;
 mod opening;
 mod owner;
 mod pages;
-mod tail;
 mod verify;
 
 use std::{
@@ -20,17 +19,16 @@ use crate::{shares::ProtectedClass, sink::names};
 
 pub use crate::chain::{Position, PositionError};
 pub use coverage::{Coverage, Gap, GapCause};
-pub use entry::{Entry, Kind, Text};
-pub use grep::{Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep};
+pub use entry::{Entry, Text};
+pub use grep::{Filter, FilterError, NamePattern, OutcomeFilter, TimePrefix};
 pub use key_filter::KeyFilter;
 pub use owner::Owner;
 pub use pages::Cursor;
-pub use tail::{Tail, tail};
 pub use verify::{Problem, Report, VerifyOptions, verify};
 
 /// Lists the files of a log in chain order: the rotated files, then the current one if it exists.
-/// The log may be rotated before they are read. [`verify`] and [`grep`] then include the newly
-/// rotated files and skip deleted ones.
+/// The log may be rotated before they are read. [`verify`] then includes the newly rotated files
+/// and skips deleted ones.
 ///
 /// # Errors
 ///

@@ -7,7 +7,6 @@ use std::{
     collections::VecDeque,
     ffi::OsStr,
     fs::{self, File},
-    io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -16,17 +15,8 @@ use super::ReadError;
 use crate::sink::names;
 
 /// Device and inode, which identify a file after a rename.
-pub(super) type FileId = (u64, u64);
-
-pub(super) fn file_id(file: &File) -> io::Result<FileId> {
-    let metadata = file.metadata()?;
-    Ok((metadata.dev(), metadata.ino()))
-}
-
-/// The identity of the file that is at a path now.
-pub(super) fn file_id_at(path: &Path) -> Option<FileId> {
-    let metadata = fs::metadata(path).ok()?;
-    Some((metadata.dev(), metadata.ino()))
+fn file_id(metadata: fs::Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
 }
 
 /// Opens a file if it exists.
@@ -45,15 +35,12 @@ pub(super) fn open_current_and_list_rotated(
     let to_read_error = ReadError::at(current);
     loop {
         let file = open_if_exists(current)?;
-        let opened_id = file
-            .as_ref()
-            .map(file_id)
-            .transpose()
-            .map_err(&to_read_error)?;
+        let opened = file.as_ref().map(File::metadata);
+        let opened_id = opened.transpose().map_err(&to_read_error)?.map(file_id);
         let rotated = names::all_rotated(current).map_err(&to_read_error)?;
         // If the path leads to another file now, the log was rotated meanwhile and the list may be
         // incomplete: try again.
-        if file_id_at(current) == opened_id {
+        if fs::metadata(current).ok().map(file_id) == opened_id {
             return Ok((file, rotated));
         }
     }
@@ -61,7 +48,7 @@ pub(super) fn open_current_and_list_rotated(
 
 /// Returns the last file of a log, open. If there is no current file, that is the newest rotated
 /// one, which is removed from `rotated`.
-pub(super) fn open_newest(
+fn open_newest(
     current: &Path,
     file: Option<File>,
     rotated: &mut Vec<PathBuf>,

@@ -50,8 +50,8 @@ impl Owner {
                 || (target == PlatformAction::ALL_TENANTS && self.existed_at(&entry));
             return is_affected.then(|| self.redact(&entry))?;
         }
-        let is_own = match entry.tenant_uid {
-            Some(uid) => uid == self.uid,
+        let is_own = match &entry.tenant_uid {
+            Some(uid) => hex::parse_uid(uid) == Some(self.uid),
             None => self.matches_by_tenant_id(&entry, writer),
         };
         is_own.then_some(entry)
@@ -76,7 +76,7 @@ impl Owner {
         line.extend_from_slice(br#","principal":null,"auth":"platform","tenant":"#);
         text::name(&mut line, self.name.as_bytes());
         line.extend_from_slice(format!(r#","tenant_uid":"{:032x}"}}"#, self.uid).as_bytes());
-        Entry::read(&entry.file, &line)
+        Entry::read(&line)
     }
 
     /// Whether a record without a UID, as 0.1.0 wrote them, belongs to this tenant.

@@ -162,7 +162,7 @@ impl Cursor {
                 break;
             }
             // A line is either an entry, or a line of the chain that tells the block number.
-            if let Some(entry) = Entry::read(&reader.path, &reader.line) {
+            if let Some(entry) = Entry::read(&reader.line) {
                 self.coverage.observe(&entry, filter);
                 if filter.is_undecidable(&entry, reader.writer.as_ref()) {
                     self.coverage
@@ -226,7 +226,7 @@ impl Cursor {
                     logs.remove(first).0.unread();
                 }
             } else if !reader.position.is_duplicate {
-                *next = Entry::read(&reader.path, &reader.line)
+                *next = Entry::read(&reader.line)
                     .and_then(|entry| filter.select(entry, reader.writer.as_ref()));
             }
         }

@@ -3,11 +3,10 @@
 use crate::{
     LONG_TIMEOUT, TestLog, TestNode,
     rotation::{fill, small_files_config},
-    wait_until,
 };
 use holdfast_audit::{
     Auditor, AuditorConfig, SinkConfig,
-    read::{self, Entry, Filter, Tail, VerifyOptions},
+    read::{self, Filter, VerifyOptions},
 };
 use std::{
     fs::{self, OpenOptions},
@@ -15,22 +14,6 @@ use std::{
     path::PathBuf,
     thread,
 };
-
-fn ids(entries: impl IntoIterator<Item = Entry>) -> Vec<u64> {
-    let ids = entries.into_iter().filter_map(|entry| entry.id);
-    ids.map(|id| u64::from_str_radix(&id, 16).unwrap())
-        .collect()
-}
-
-/// The ids of all requests in these files.
-fn found(files: &[PathBuf]) -> Vec<u64> {
-    ids(read::grep(files, Filter::default()).map(Result::unwrap))
-}
-
-/// The ids of the requests that `tail` can return without waiting.
-fn rest(tail: &mut Tail) -> Vec<u64> {
-    ids(std::iter::from_fn(|| tail.poll().unwrap()))
-}
 
 /// A stopped log that consists of several files.
 fn rotated() -> (TestLog, Vec<PathBuf>) {
@@ -66,7 +49,6 @@ fn files_that_were_rotated_since_they_were_listed_are_read() {
         let report = read::verify(&listed, &log.options()).unwrap();
         assert_eq!(report, log.assert_intact());
         assert_eq!(report.files, now.len() as u64);
-        assert_eq!(found(&listed), found(&now));
     }
 }
 
@@ -74,16 +56,12 @@ fn files_that_were_rotated_since_they_were_listed_are_read() {
 fn a_log_without_a_current_file_ends_with_the_newest_rotated_one() {
     let (log, listed) = rotated();
     let whole = log.assert_intact();
-    let all = found(&listed);
+    let all = log.search(&Filter::default());
     half_rotate(&log);
     for files in [&listed, &read::files(&log.path).unwrap()] {
         assert_eq!(read::verify(files, &log.options()).unwrap(), whole);
-        assert_eq!(found(files), all);
     }
-    let mut tail = read::tail(&log.path, 10_000, true).unwrap();
-    assert_eq!(rest(&mut tail), all);
-    log.run_node(2);
-    assert_eq!(rest(&mut tail), [0, 1]);
+    assert_eq!(log.search(&Filter::default()), all);
 }
 
 #[test]
@@ -95,14 +73,11 @@ fn a_listed_file_may_be_missing_only_if_all_older_files_are() {
     let report = read::verify(&listed, &log.options()).unwrap();
     assert_eq!(report, log.assert_intact());
     assert_eq!(report.files, listed.len() as u64 - 2);
-    assert_eq!(found(&listed), found(&listed[2..]));
 
     // A file in the middle is missing: that is an error.
     fs::remove_file(&listed[3]).unwrap();
     let error = read::verify(&listed, &log.options()).unwrap_err();
     assert_eq!(error.path, listed[3]);
-    let mut entries = read::grep(&listed, Filter::default());
-    assert!(entries.any(|entry| entry.is_err()));
     assert!(!log.verify().is_intact());
     // It is also an error if none of the files exists.
     let nothing = [log.folder.path().join("nothing")];
@@ -138,10 +113,10 @@ fn files_that_are_deleted_while_older_ones_are_read_are_no_problem() {
 }
 
 /// A node that fills a file with every block.
-fn rotating(log: &TestLog, keep: usize) -> AuditorConfig {
+fn rotating(log: &TestLog) -> AuditorConfig {
     let mut file = log.file();
     file.max_bytes = 1;
-    file.keep = keep;
+    file.keep = 3;
     AuditorConfig {
         sinks: vec![SinkConfig::File(file)],
         ..log.config()
@@ -151,7 +126,7 @@ fn rotating(log: &TestLog, keep: usize) -> AuditorConfig {
 #[test]
 fn a_log_verifies_while_it_is_written_and_rotated() {
     let log = TestLog::new();
-    let (auditor, _) = Auditor::start(rotating(&log, 3)).unwrap();
+    let (auditor, _) = Auditor::start(rotating(&log)).unwrap();
     let options = VerifyOptions {
         closed: false,
         ..log.options()
@@ -168,35 +143,7 @@ fn a_log_verifies_while_it_is_written_and_rotated() {
             let files = read::files(&log.path).unwrap();
             let report = read::verify(&files, &options).unwrap();
             assert!(report.is_intact(), "{report:#?}");
-            let last = read::tail(&log.path, 3, false).unwrap();
-            let last = ids(last.map(Result::unwrap));
-            let follows = |pair: &[u64]| pair[1] == pair[0] + 1;
-            assert!(last.windows(2).all(follows), "{last:?}");
         }
-    });
-    auditor.stop(LONG_TIMEOUT);
-}
-
-#[test]
-fn tail_misses_no_record_while_the_log_is_rotated() {
-    let count: u64 = crate::quick_or_full(100, 300);
-    let log = TestLog::new();
-    let (auditor, _) = Auditor::start(rotating(&log, 10_000)).unwrap();
-    let mut tail = read::tail(&log.path, 10, true).unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            let node = TestNode::new(&auditor);
-            for id in 0..count {
-                node.put(id);
-                assert!(auditor.flush(LONG_TIMEOUT));
-            }
-        });
-        let mut seen = Vec::new();
-        wait_until("all records", || {
-            seen.extend(rest(&mut tail));
-            seen.len() as u64 >= count
-        });
-        assert_eq!(seen, (0..count).collect::<Vec<u64>>());
     });
     auditor.stop(LONG_TIMEOUT);
 }

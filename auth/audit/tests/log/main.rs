@@ -9,18 +9,18 @@
 mod live;
 mod owners;
 mod permissions;
-mod reading;
 mod records;
 mod reload;
 mod restart;
 mod rotation;
+mod search;
 mod syslog;
 mod tamper;
 
 use holdfast_audit::{
     Auditor, AuditorConfig, AuthMethod, End, FileConfig, KeySpan, NodeKey, Outcome, Plan, Record,
     Rules, SinkConfig, Subject, SyncPolicy, Writer,
-    read::{self, Report, VerifyOptions},
+    read::{self, Cursor, Filter, Report, VerifyOptions},
 };
 use std::{
     fs,
@@ -93,6 +93,18 @@ impl TestLog {
         let report = self.verify();
         assert!(report.is_intact(), "{:#?}", report.problems);
         report
+    }
+
+    /// The ids of the requests that match a filter.
+    pub(crate) fn search(&self, filter: &Filter) -> Vec<u64> {
+        let (mut cursor, mut ids) = (Cursor::default(), Vec::new());
+        while !cursor.is_done() {
+            for entry in cursor.next_page(&self.path, filter).unwrap() {
+                let record: serde_json::Value = serde_json::from_str(&entry.line).unwrap();
+                ids.push(u64::from_str_radix(record["id"].as_str().unwrap(), 16).unwrap());
+            }
+        }
+        ids
     }
 
     pub(crate) fn text(&self) -> String {

@@ -30,7 +30,7 @@ pub(super) fn requests_change(entry: &Entry) -> bool {
     });
     match entry.rpc.as_ref().and_then(|name| BY_NAME.get(&name.0)) {
         // A request for the list of alarms has no object, nor has an apply without effect.
-        Some(Rpc::Alarm | Rpc::AccessApply) => entry.has_object || is_denied(entry),
+        Some(Rpc::Alarm | Rpc::AccessApply) => entry.has_object() || is_denied(entry),
         Some(rpc) => !READ_ONLY_RPCS.contains(rpc),
         None => true,
     }

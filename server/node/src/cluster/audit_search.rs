@@ -207,7 +207,6 @@ fn tenant_filter(owner: Option<Owner>, request: &pb::AuditRequest) -> Result<Fil
             "" => None,
             text => Some(text.parse()?),
         },
-        key_prefix: None,
         since: time(&request.since)?,
         until: time(&request.until)?,
         keys: None,
