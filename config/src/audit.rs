@@ -19,8 +19,6 @@ const DATA_DIR: &str = "${data-dir}";
 pub struct AuditConfig {
     /// File with the rules that select requests; absent for the built-in rules.
     pub rules_file: Option<PathBuf>,
-    /// File with the key that hashes all key names in records.
-    pub hash_key_file: Option<PathBuf>,
     /// Size in bytes at which an audit file is rotated.
     pub file_max_bytes: u64,
     /// Number of rotated files to keep; never zero.
@@ -76,7 +74,6 @@ impl AuditSink {
 pub(crate) fn build(settings: &Settings) -> Result<AuditConfig, ConfigError> {
     Ok(AuditConfig {
         rules_file: settings.path(Key::AuditRulesFile),
-        hash_key_file: settings.path(Key::AuditHashKeyFile),
         file_max_bytes: settings.number(Key::AuditFileMaxBytes)?,
         file_max_count: settings.number(Key::AuditFileMaxCount)?,
         sync: match settings.text(Key::AuditSync) {

@@ -8,7 +8,6 @@ use crate::table::Key;
 
 /// The settings whose value is one file that the server reads.
 pub(crate) const INPUT_FILES: &[Key] = &[
-    Key::AuditHashKeyFile,
     Key::AuditRulesFile,
     Key::CertFile,
     Key::CertKeyFile,

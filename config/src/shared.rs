@@ -8,13 +8,12 @@ impl Config {
     /// The name and normalized value of each setting that must be the same on all members. For
     /// example, `1m` and `60s` give the same text. Members of different releases compare these
     /// texts, so they must never change. Key files may have different paths on each member, so the
-    /// caller passes the ids of the keys instead.
+    /// caller passes the id of the backup key instead.
     #[must_use]
     pub fn shared_settings(
         &self,
         profile: Profile,
         backup_key_id: &str,
-        audit_key_id: &str,
     ) -> Vec<(&'static str, String)> {
         let mut settings = self.settings.clone();
         settings.use_profile(profile);
@@ -23,7 +22,6 @@ impl Config {
                 // Each of these is a part of another setting's value.
                 Key::BackupKeyFile | Key::AutoCompactionMode => return None,
                 Key::BackupKeys => backup_key_id.to_owned(),
-                Key::AuditHashKeyFile => audit_key_id.to_owned(),
                 Key::BackupUrl => {
                     let url = self.backup.as_ref().map_or("", |backup| &backup.url);
                     url.trim_end_matches('/').to_owned()

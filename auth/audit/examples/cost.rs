@@ -25,7 +25,6 @@ fn main() {
     for (name, rules, has_keys) in [
         ("metadata", "rules: [{level: metadata}]", false),
         ("keys", "rules: [{level: keys}]", true),
-        ("keys_hashed", "rules: [{level: keys_hashed}]", true),
     ] {
         measure(name, rules, has_keys);
     }

@@ -138,39 +138,9 @@ impl Auditor {
             &installed.rules,
             installed.generation,
             &inner.fixed_fields,
-            &inner.config,
             subject,
             rpc,
         )
-    }
-
-    /// Formats a key name for [`Record::object`]: as a hash if [`AuditorConfig::hash_key`] is set,
-    /// and otherwise as escaped text.
-    pub fn key_text(&self, tenant_uid: Option<u128>, name: &[u8]) -> String {
-        match self
-            .0
-            .as_ref()
-            .and_then(|inner| inner.config.hash_key.as_ref())
-        {
-            // As the end of an etcd range, an empty key means "no range" and `\0` means "all
-            // following keys". Neither is a name, so neither is hashed.
-            Some(key) if !matches!(name, [] | [0]) => key.hash(tenant_uid, name),
-            _ => name.escape_ascii().to_string(),
-        }
-    }
-
-    /// Every hash under which a key name can appear in this node's records of the tenant with this
-    /// UID and id. A search needs all of them, because the hash key may have been configured later,
-    /// and 0.1.0 derived it differently.
-    pub fn key_hashes(&self, uid: Option<u128>, id: u32, name: &[u8]) -> Vec<String> {
-        let Some(inner) = &self.0 else {
-            return Vec::new();
-        };
-        let mut hashes = vec![crate::hash_key::hash_with(inner.config.key.hashing(), name)];
-        if let Some(key) = &inner.config.hash_key {
-            hashes.extend([key.hash(uid, name), key.hash_by_tenant_id(id, name)]);
-        }
-        hashes
     }
 
     /// Generation of the rules. Each reload changes it, and plans of another generation are stale.

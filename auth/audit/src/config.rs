@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{HashKey, NodeKey, Rules};
+use crate::{NodeKey, Rules};
 
 /// Configuration of an audit log, for [`crate::Auditor::start`].
 #[derive(Clone, Debug)]
@@ -17,11 +17,8 @@ pub struct AuditorConfig {
     pub cluster: String,
     /// Version of the server; part of every file header.
     pub version: String,
-    /// Key that signs checkpoints and hashes keys.
+    /// Key that signs checkpoints.
     pub key: NodeKey,
-    /// If set, key names are hashed with this key instead of `key`, and rules of level `keys`
-    /// record hashes too.
-    pub hash_key: Option<HashKey>,
     /// Whether the node starts with existing data. If the audit log is new nevertheless, searches
     /// report the time before the start as a gap.
     pub has_data: bool,
@@ -59,7 +56,6 @@ impl AuditorConfig {
             cluster: cluster.to_owned(),
             version: version.to_owned(),
             key,
-            hash_key: None,
             has_data: false,
             rules: Rules::default(),
             sinks: Vec::new(),

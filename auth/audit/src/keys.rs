@@ -1,9 +1,9 @@
-//! The node's audit key. It signs checkpoints; a secret derived from it hashes keys in records.
+//! The node's audit key, which signs checkpoints.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
 use aws_lc_rs::{
-    digest, hmac,
+    digest,
     signature::{self, Ed25519KeyPair, KeyPair, UnparsedPublicKey},
 };
 
@@ -15,8 +15,6 @@ pub struct NodeKey(Arc<KeyMaterial>);
 
 struct KeyMaterial {
     signing: Ed25519KeyPair,
-    /// Shared with the plans of all connections, because a copy takes more than 1 KiB.
-    hashing: Arc<hmac::Key>,
     public: PublicKey,
 }
 
@@ -33,12 +31,8 @@ impl NodeKey {
             .as_ref()
             .try_into()
             .map_err(|_| KeyError::Unusable)?;
-        // A separate derived secret, so that hashed keys reveal nothing about the signing key.
-        let seed_key = hmac::Key::new(hmac::HMAC_SHA256, &seed);
-        let secret = hmac::sign(&seed_key, b"holdfast audit: hashed keys");
         Ok(Self(Arc::new(KeyMaterial {
             signing,
-            hashing: Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())),
             public: PublicKey(public),
         })))
     }
@@ -46,10 +40,6 @@ impl NodeKey {
     /// The public half, for [`crate::read::VerifyOptions::trusted`].
     pub fn public(&self) -> PublicKey {
         self.0.public
-    }
-
-    pub(crate) fn hashing(&self) -> &Arc<hmac::Key> {
-        &self.0.hashing
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {

@@ -1,23 +1,19 @@
 //! How much of a request is recorded, and how its record is delivered.
 
 /// Level of detail of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Nothing is recorded.
     None,
     /// All fields except keys.
     Metadata,
-    /// Keys as HMACs with a secret of the node. Equal keys have equal HMACs, but a key cannot be
-    /// guessed.
-    KeysHashed,
-    /// Keys in plain text.
+    /// All fields.
     Keys,
 }
 
 impl Level {
     pub(crate) fn has_keys(self) -> bool {
-        self >= Self::KeysHashed
+        self == Self::Keys
     }
 }
 

@@ -24,7 +24,6 @@ mod chain_verifier;
 mod collect;
 mod config;
 mod folds;
-mod hash_key;
 mod hex;
 pub mod keys;
 mod level;
@@ -53,11 +52,10 @@ pub use chain::{Position, PositionError};
 pub use config::{
     AuditorConfig, FileConfig, Notice, SinkConfig, StartError, SyncPolicy, SyslogTarget,
 };
-pub use hash_key::HashKey;
 pub use keys::{KeyError, NodeKey, PublicKey};
 pub use level::{Delivery, Level};
 pub use plan::Plan;
-pub use ranges::{KeySpan, Keys, ShownKeys};
+pub use ranges::{KeySpan, Keys};
 pub use record::{AuthMethod, Code, End, Outcome, OutcomeClass, PlatformAction, Record, Subject};
 pub use rules::{Rules, RulesError};
 pub use stats::{SinkStats, Stats};

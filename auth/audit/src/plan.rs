@@ -6,14 +6,13 @@
 
 use std::{fmt, hash::BuildHasher, sync::Arc};
 
-use aws_lc_rs::hmac;
 use holdfast_runtime::shares::Flow;
 
 use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
 use crate::rules::{CandidateRule, Rules};
 use crate::shares::{self, RANDOM_HASHER};
-use crate::{AuditorConfig, Delivery, KeySpan, Keys, Level, ShownKeys, text};
+use crate::{Delivery, KeySpan, Keys, Level, text};
 
 /// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
 const MAX_PRINCIPAL_BYTES: usize = 1_024;
@@ -39,7 +38,6 @@ struct PlanDetails {
     /// The rules that match the caller and the RPC, in order.
     candidates: Box<[CandidateRule]>,
     key_requirements: KeyRequirements,
-    hash_key: Arc<hmac::Key>,
 }
 
 impl Plan {
@@ -56,25 +54,13 @@ impl Plan {
         rules: &Rules,
         generation: u64,
         fixed_fields: &[u8],
-        config: &AuditorConfig,
         subject: &Subject<'_>,
         rpc: &str,
     ) -> Self {
-        let (mut candidates, mut key_requirements) = rules.candidates(subject, rpc);
+        let (candidates, key_requirements) = rules.candidates(subject, rpc);
         if candidates.is_empty() {
             return Self::silent(generation);
         }
-        // With `--audit-hash-key-file`, key names are never recorded in plain text.
-        let hash_key = match &config.hash_key {
-            Some(shared) => {
-                key_requirements.hashed |= std::mem::take(&mut key_requirements.plain);
-                for candidate in &mut candidates {
-                    candidate.level = candidate.level.min(Level::KeysHashed);
-                }
-                Arc::new(shared.of_tenant(subject.tenant_uid))
-            }
-            None => config.key.hashing().clone(),
-        };
         let fixed_fields = render_fixed_fields(fixed_fields, subject, rpc);
         let details = PlanDetails {
             fixed_hash: RANDOM_HASHER.hash_one(&fixed_fields),
@@ -82,7 +68,6 @@ impl Plan {
             account: shares::account(subject),
             candidates: candidates.into(),
             key_requirements,
-            hash_key,
         };
         Self {
             generation,
@@ -115,7 +100,7 @@ impl Plan {
     ) -> Keys {
         match &self.details {
             Some(details) if details.key_requirements.needs_keys() => {
-                Keys::render(&details.key_requirements, &details.hash_key, writes, reads)
+                Keys::render(&details.key_requirements, writes, reads)
             }
             _ => Keys::none(),
         }
@@ -127,8 +112,8 @@ impl Plan {
         self.strict_begin_level(keys).is_some()
     }
 
-    /// What the record of a request with this outcome shows of its keys.
-    pub fn shown_keys(&self, keys: &Keys, class: OutcomeClass) -> Option<ShownKeys> {
+    /// What the record of a request with this outcome shows of its keys, as a JSON list.
+    pub fn shown_keys(&self, keys: &Keys, class: OutcomeClass) -> Option<String> {
         keys.shown(self.end_level_and_delivery(keys, class)?.0)
     }
 
@@ -193,9 +178,7 @@ impl Plan {
         });
         let (mut level, mut delivery) = (Level::None, Delivery::BestEffort);
         for rule in matching {
-            if !level.has_keys() {
-                level = level.max(rule.level);
-            }
+            level = level.max(rule.level);
             delivery = delivery.max(rule.delivery);
             if !rule.prefix.is_some_and(|bit| keys.writes_outside(bit)) {
                 break;

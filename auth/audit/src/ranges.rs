@@ -7,9 +7,7 @@
 //!
 //! Each `key_prefix` in the rules has one bit of a `u64`, so a set of prefixes is a bit mask.
 
-use aws_lc_rs::hmac;
-
-use crate::{Level, hex, text};
+use crate::{Level, text};
 
 /// Maximum read-only ranges in a list: the default limit of operations in a transaction.
 const MAX_RANGES: usize = 128;
@@ -21,8 +19,6 @@ const MAX_LIST_BYTES: usize = 20 << 10;
 const MAX_PARTS: usize = 8;
 /// Maximum bytes of one key in a record.
 const MAX_KEY_BYTES: usize = 1024;
-/// Bytes of a hashed key: long enough to avoid collisions, short enough to read.
-pub(crate) const HASH_BYTES: usize = 16;
 
 /// A key or range of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +70,11 @@ struct RenderedKeys {
     written_outside: u64,
 }
 
-/// The keys in one line of a record. The lists lack their brackets.
+/// The keys in one line of a record.
 #[derive(Clone, Debug, Default)]
 struct KeyList {
-    /// The list for records of level `keys`; empty if no rule requires it.
-    plain: Vec<u8>,
-    /// The list for records of level `keys_hashed`.
-    hashed: Vec<u8>,
+    /// The JSON list without its brackets; empty if no rule requires it.
+    entries: Vec<u8>,
     /// The number of leading entries that the request may write. The others are only read.
     writes: u64,
     is_truncated: bool,
@@ -88,37 +82,44 @@ struct KeyList {
 
 impl KeyList {
     fn bytes(&self) -> usize {
-        self.plain.len().max(self.hashed.len())
+        self.entries.len()
     }
 
-    fn push(&mut self, requirements: &KeyRequirements, hash_key: &hmac::Key, span: KeySpan<'_>) {
-        if requirements.plain {
-            let rounded_end;
-            let span = match span {
-                // Round a long end up. Merely truncating it would drop keys from the range, or make
-                // the range empty.
-                KeySpan::Span(start, end) if end.len() > MAX_KEY_BYTES => {
-                    self.is_truncated = true;
-                    rounded_end = prefix_end(&end[..MAX_KEY_BYTES]);
-                    rounded_end
-                        .as_deref()
-                        .map_or(KeySpan::From(start), |end| KeySpan::Span(start, end))
-                }
-                span => span,
-            };
-            push_span(&mut self.plain, &span, |out, key| {
-                self.is_truncated |= key.len() > MAX_KEY_BYTES;
-                text::name(out, &key[..key.len().min(MAX_KEY_BYTES)]);
-            });
+    /// Appends `[key]`, `[start,end]` or `[start,null]`, if a rule requires the list.
+    fn push(&mut self, requirements: &KeyRequirements, span: KeySpan<'_>) {
+        if !requirements.is_listed {
+            return;
         }
-        if requirements.hashed {
-            push_span(&mut self.hashed, &span, |out, key| {
-                let tag = hmac::sign(hash_key, key);
-                out.push(b'"');
-                hex::push(out, &tag.as_ref()[..HASH_BYTES]);
-                out.push(b'"');
-            });
+        if !self.entries.is_empty() {
+            self.entries.push(b',');
         }
+        self.entries.push(b'[');
+        match span {
+            KeySpan::Point(key) => self.push_key(key),
+            // Round a long end up. Merely truncating it would drop keys from the range, or make the
+            // range empty.
+            KeySpan::Span(start, end) if end.len() > MAX_KEY_BYTES => {
+                self.is_truncated = true;
+                self.push_range(start, prefix_end(&end[..MAX_KEY_BYTES]).as_deref());
+            }
+            KeySpan::Span(start, end) => self.push_range(start, Some(end)),
+            KeySpan::From(start) => self.push_range(start, None),
+        }
+        self.entries.push(b']');
+    }
+
+    fn push_range(&mut self, start: &[u8], end: Option<&[u8]>) {
+        self.push_key(start);
+        self.entries.push(b',');
+        match end {
+            Some(end) => self.push_key(end),
+            None => self.entries.extend_from_slice(b"null"),
+        }
+    }
+
+    fn push_key(&mut self, key: &[u8]) {
+        self.is_truncated |= key.len() > MAX_KEY_BYTES;
+        text::name(&mut self.entries, &key[..key.len().min(MAX_KEY_BYTES)]);
     }
 }
 
@@ -128,20 +129,11 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
-/// The list of a request's keys in JSON, as its audit record has it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ShownKeys {
-    /// The field `keys`.
-    Plain(String),
-    /// The field `keys_hashed`.
-    Hashed(String),
-}
-
-/// In which forms the rules of a plan record keys, and which key prefixes they match on.
+/// Whether the rules of a plan record keys, and which key prefixes they match on.
 #[derive(Debug, Default)]
 pub(crate) struct KeyRequirements {
-    pub(crate) plain: bool,
-    pub(crate) hashed: bool,
+    /// Whether a rule has the level `keys`.
+    pub(crate) is_listed: bool,
     /// Bit and bytes of each prefix, in the order of the rules.
     pub(crate) prefixes: Vec<(u64, Box<[u8]>)>,
     /// The bits of the prefixes whose rules record no keys.
@@ -150,7 +142,7 @@ pub(crate) struct KeyRequirements {
 
 impl KeyRequirements {
     pub(crate) fn needs_keys(&self) -> bool {
-        self.plain || self.hashed || !self.prefixes.is_empty()
+        self.is_listed || !self.prefixes.is_empty()
     }
 
     /// The bits of the prefixes that meet a condition.
@@ -181,7 +173,6 @@ impl Keys {
 
     pub(crate) fn render<'k>(
         requirements: &KeyRequirements,
-        hash_key: &hmac::Key,
         writes: impl IntoIterator<Item = KeySpan<'k>> + Clone,
         reads: impl IntoIterator<Item = KeySpan<'k>>,
     ) -> Self {
@@ -212,7 +203,7 @@ impl Keys {
                 }
                 full_lists.push(std::mem::take(last));
             }
-            last.push(requirements, hash_key, span);
+            last.push(requirements, span);
             last.writes += 1;
         }
         // Keys with a prefix that a rule names have a separate limit. Otherwise a client could hide
@@ -236,7 +227,7 @@ impl Keys {
                 continue;
             }
             let before = last.bytes();
-            last.push(requirements, hash_key, span);
+            last.push(requirements, span);
             budget.charge(last.bytes() - before);
         }
         Self((!is_empty).then(|| Box::new(rendered)))
@@ -265,29 +256,19 @@ impl Keys {
     }
 
     /// The keys of the first line.
-    pub(crate) fn shown(&self, level: Level) -> Option<ShownKeys> {
-        let list = self.list(0)?;
-        let text = |entries| format!("[{}]", String::from_utf8_lossy(entries));
-        match level {
-            Level::Keys => Some(ShownKeys::Plain(text(&list.plain))),
-            Level::KeysHashed => Some(ShownKeys::Hashed(text(&list.hashed))),
-            Level::Metadata | Level::None => None,
-        }
+    pub(crate) fn shown(&self, level: Level) -> Option<String> {
+        let list = self.list(0).filter(|_| level.has_keys())?;
+        Some(format!("[{}]", String::from_utf8_lossy(&list.entries)))
     }
 
     /// Writes the fields for one line of a record that has `parts` of them. The first `part` is 0.
     pub(crate) fn push_fields(&self, out: &mut Vec<u8>, level: Level, part: usize, parts: usize) {
         let Some(list) = self.list(part) else { return };
-        let (name, entries) = match level {
-            Level::Keys => (r#","keys":["#, &list.plain),
-            Level::KeysHashed => (r#","keys_hashed":["#, &list.hashed),
-            Level::Metadata | Level::None => return,
-        };
-        if entries.is_empty() {
+        if !level.has_keys() || list.entries.is_empty() {
             return;
         }
-        out.extend_from_slice(name.as_bytes());
-        out.extend_from_slice(entries);
+        out.extend_from_slice(br#","keys":["#);
+        out.extend_from_slice(&list.entries);
         out.push(b']');
         if list.writes > 0 {
             out.extend_from_slice(br#","writes":"#);
@@ -320,44 +301,21 @@ impl ListBudget {
     }
 }
 
-/// Appends `[key]`, `[start,end]` or `[start,null]` to a list. `push` formats one key.
-fn push_span(out: &mut Vec<u8>, span: &KeySpan<'_>, mut push: impl FnMut(&mut Vec<u8>, &[u8])) {
-    out.extend_from_slice(if out.is_empty() { b"[" } else { b",[" });
-    match *span {
-        KeySpan::Point(key) => push(out, key),
-        KeySpan::Span(start, end) => {
-            push(out, start);
-            out.push(b',');
-            push(out, end);
-        }
-        KeySpan::From(start) => {
-            push(out, start);
-            out.extend_from_slice(b",null");
-        }
-    }
-    out.push(b']');
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use KeySpan::{From, Point, Span};
 
-    fn key(secret: u8) -> hmac::Key {
-        hmac::Key::new(hmac::HMAC_SHA256, &[secret; 32])
-    }
-
     fn fields(requirements: &KeyRequirements, spans: &[KeySpan<'_>]) -> String {
-        let keys = Keys::render(requirements, &key(1), [], spans.iter().copied());
+        let keys = Keys::render(requirements, [], spans.iter().copied());
         let mut out = Vec::new();
         keys.push_fields(&mut out, Level::Keys, 0, 1);
-        keys.push_fields(&mut out, Level::KeysHashed, 0, 1);
         String::from_utf8(out).unwrap()
     }
 
-    fn plain() -> KeyRequirements {
+    fn listed() -> KeyRequirements {
         KeyRequirements {
-            plain: true,
+            is_listed: true,
             ..KeyRequirements::default()
         }
     }
@@ -366,62 +324,37 @@ mod tests {
     fn a_key_renders_as_one_element_and_a_range_as_two() {
         let spans = [Point(b"a"), Span(b"a", b"b"), From(b"\0")];
         assert_eq!(
-            fields(&plain(), &spans),
+            fields(&listed(), &spans),
             r#","keys":[["a"],["a","b"],[{"b64":"AA=="},null]]"#
         );
-        assert_eq!(fields(&plain(), &[]), "");
+        assert_eq!(fields(&listed(), &[]), "");
         assert_eq!(fields(&KeyRequirements::default(), &spans), "");
     }
 
     #[test]
     fn many_ranges_and_long_keys_are_truncated() {
-        let text = fields(&plain(), &[Point(b"k"); MAX_RANGES + 1]);
+        let text = fields(&listed(), &[Point(b"k"); MAX_RANGES + 1]);
         assert_eq!(text.matches(r#"["k"]"#).count(), MAX_RANGES, "{text}");
         assert!(text.ends_with(r#","keys_truncated":true"#), "{text}");
-        let text = fields(&plain(), &[Point(&[b'x'; 1025])]);
+        let text = fields(&listed(), &[Point(&[b'x'; 1025])]);
         assert_eq!(text.matches('x').count(), 1024, "{text}");
         assert!(text.ends_with(r#","keys_truncated":true"#), "{text}");
-        let text = fields(&plain(), &[Point(&[b'x'; 1024]); 16]);
+        let text = fields(&listed(), &[Point(&[b'x'; 1024]); 16]);
         assert!(!text.contains("truncated"), "{text}");
-        let text = fields(&plain(), &[Point(&[b'x'; 1024]); MAX_RANGES]);
+        let text = fields(&listed(), &[Point(&[b'x'; 1024]); MAX_RANGES]);
         assert!(text.len() < MAX_LIST_BYTES + 2 * MAX_KEY_BYTES, "{text}");
         assert!(text.ends_with(r#","keys_truncated":true"#), "{text}");
     }
 
     #[test]
     fn a_range_with_truncated_ends_still_contains_its_keys() {
-        let text = fields(&plain(), &[Span(&[b'x'; 1025], &[b'x'; 1026])]);
+        let text = fields(&listed(), &[Span(&[b'x'; 1025], &[b'x'; 1026])]);
         assert!(
             text.contains(r#"xx","xx"#) && text.contains(r#"xy"]]"#),
             "{text}"
         );
-        let text = fields(&plain(), &[Span(b"a", &[0xff; 1025])]);
+        let text = fields(&listed(), &[Span(b"a", &[0xff; 1025])]);
         assert!(text.contains(r#"["a",null]"#), "{text}");
-    }
-
-    #[test]
-    fn hashes_depend_on_the_whole_key_and_on_the_nodes_secret() {
-        let requirements = KeyRequirements {
-            hashed: true,
-            ..KeyRequirements::default()
-        };
-        let of = |secret: u8, bytes: &[u8]| {
-            let keys = Keys::render(&requirements, &key(secret), [], [Point(bytes)]);
-            let mut out = Vec::new();
-            keys.push_fields(&mut out, Level::KeysHashed, 0, 1);
-            String::from_utf8(out).unwrap()
-        };
-        let long = vec![b'x'; 2000];
-        let mut other = long.clone();
-        other[1999] = b'y';
-        assert_eq!(of(1, &long), of(1, &long));
-        assert_ne!(of(1, &long), of(1, &other));
-        assert_ne!(of(1, &long), of(2, &long));
-        assert_eq!(
-            of(1, b"a").len(),
-            r#","keys_hashed":[[""]]"#.len() + 2 * HASH_BYTES
-        );
-        assert!(!of(1, &long).contains('x'));
     }
 
     #[test]
@@ -454,18 +387,12 @@ mod tests {
         };
         // More ranges in front than a record can hold.
         let mut spans = vec![Point(b"other".as_slice()); 2 * MAX_RANGES];
-        assert_eq!(
-            Keys::render(&requirements, &key(1), [], spans.clone()).prefixes(),
-            0
-        );
+        assert_eq!(Keys::render(&requirements, [], spans.clone()).prefixes(), 0);
         spans.push(Point(b"/s/x"));
-        assert_eq!(
-            Keys::render(&requirements, &key(1), [], spans.clone()).prefixes(),
-            4
-        );
+        assert_eq!(Keys::render(&requirements, [], spans.clone()).prefixes(), 4);
         let shown = fields(
             &KeyRequirements {
-                plain: true,
+                is_listed: true,
                 ..requirements
             },
             &spans,

@@ -385,7 +385,7 @@ fn a_hanging_pipe_refuses_strict_requests_and_blocks_no_writer() {
         auth: AuthMethod::None,
         source: None,
     };
-    let plan = Plan::new(&strict, 1, b"", &log.config, &subject, "KV/Put");
+    let plan = Plan::new(&strict, 1, b"", &subject, "KV/Put");
 
     // The first request waits for the write that hangs; the others are refused at once.
     let (result, time) = thread::scope(|scope| {
@@ -613,8 +613,6 @@ fn a_change_needs_a_sync_unless_its_rule_says_best_effort() {
 #[test]
 fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
     const LIMIT: usize = 64 << 10;
-    let key = NodeKey::from_seed([7; 32]).unwrap();
-    let config = AuditorConfig::new("node-1", "cluster-1", "0.1.0", key);
     let plan = |tenant_id, principal, rules| {
         let subject = Subject {
             tenant_id,
@@ -625,14 +623,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             auth: AuthMethod::Token,
             source: None,
         };
-        Plan::new(
-            &Rules::parse(rules).unwrap(),
-            1,
-            b"",
-            &config,
-            &subject,
-            "A/B",
-        )
+        Plan::new(&Rules::parse(rules).unwrap(), 1, b"", &subject, "A/B")
     };
     let buffer = Arc::new(WriterBuffer::new(LIMIT, Arc::default(), Arc::default()));
     let writer = Writer::new(Some(Arc::clone(&buffer)));

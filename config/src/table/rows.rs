@@ -167,8 +167,6 @@ rows! {
          none disables it. A path may begin with ${data-dir}.").strict("file:${data-dir}/audit/audit.log");
     AuditRulesFile = Row::new(Audit, "audit-rules-file", Text, "",
         "File with the audit rules. Empty for the built-in rules.");
-    AuditHashKeyFile = Row::new(Audit, "audit-hash-key-file", Text, "",
-        "File with 64 hexadecimal digits. Audit records then have keyed hashes instead of key names.").shared();
     AuditFileMaxBytes = Row::new(Audit, "audit-file-max-bytes", Int(MIB, 1 << 40), "104857600",
         "Size at which an audit file is rotated.").unit("bytes");
     AuditFileMaxCount = Row::new(Audit, "audit-file-max-count", Int(1, 10_000), "10",

@@ -385,7 +385,7 @@ fn shared_settings_are_compared_by_their_effect() {
             args,
             ..Input::default()
         })
-        .shared_settings(Profile::Strict, "", "")
+        .shared_settings(Profile::Strict, "")
     };
     let plain = shared("--backup-url=s3://a --auto-compaction-retention=1");
     let respelled = "--backup-url=s3://a/ --auto-compaction-retention=60m --backup-interval=10000ms \

@@ -205,7 +205,6 @@ fn audit_sinks_and_files() {
         config.audit,
         AuditConfig {
             rules_file: Some(PathBuf::from("/r.json")),
-            hash_key_file: None,
             file_max_bytes: 1 << 20,
             file_max_count: 3,
             sync: AuditSync::Block,
@@ -222,7 +221,6 @@ fn audit_sinks_and_files() {
         config.audit,
         AuditConfig {
             rules_file: None,
-            hash_key_file: None,
             file_max_bytes: 100 << 20,
             file_max_count: 10,
             sync: AuditSync::Checkpoint,

@@ -10,7 +10,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{AuditGap, TenantAuditRequest};
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use tonic::{Code, Status};
 
 use crate::console::{
@@ -105,6 +105,8 @@ pub(crate) struct Record {
     id: String,
     stage: String,
     keys: Vec<Vec<Option<RecordText>>>,
+    /// Release 0.2.0 could record hashes in place of `keys`.
+    keys_hashed: Option<IgnoredAny>,
     keys_truncated: bool,
     writes: Option<u64>,
     pub(crate) object: Option<String>,
@@ -133,14 +135,11 @@ impl Record {
         self.spans().any(|s| s.contains(key) || s.contains(start))
     }
 
-    /// Whether the call may have changed keys that the record omits. A put has only one key, and
-    /// a record with `writes` has all that the rules permit.
+    /// Whether the call may have changed keys that the record omits.
     pub(crate) fn omits_keys(&self) -> bool {
-        self.keys_truncated
-            && self.writes.is_none()
-            && self.is_write()
-            && !self.is_put()
-            && self.class != "denied"
+        // A put has only one key, and a record with `writes` has all that the rules permit.
+        let is_truncated = self.keys_truncated && self.writes.is_none() && !self.is_put();
+        (is_truncated || self.keys_hashed.is_some()) && self.is_write() && self.class != "denied"
     }
 
     /// Whether the call can have stored the value that `key` has had since `revision`.
@@ -382,6 +381,12 @@ pub(crate) fn user_of(record: &Record) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_with_hashed_keys_may_have_changed_any_key() {
+        let line = r#"{"rpc":"KV/Put","keys_hashed":[["11"]],"writes":1,"class":"ok"}"#;
+        assert!(serde_json::from_str::<Record>(line).unwrap().omits_keys());
+    }
 
     #[test]
     fn only_successful_reads_of_the_own_user_and_connection_are_routine() {

@@ -16,6 +16,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+/// Formats a key range for the `object` of a record.
+pub(crate) fn range_text(keys: &KeyRange) -> String {
+    let (key, end) = keys.to_pair();
+    format!("[{}, {})", key.escape_ascii(), end.escape_ascii())
+}
+
 /// Writes the audit records of a connection.
 pub(crate) struct CallAudit<'a> {
     connection: &'a Connection,
@@ -78,13 +84,6 @@ impl<'a> CallAudit<'a> {
         let plan = auditor.plan(&subject, &short_name(rpc));
         audit_plans.by_rpc.push((rpc, plan.clone()));
         AuditEntry::new(plan)
-    }
-
-    /// Formats a key range for the `object` of a record, with keys as the audit log may show them.
-    pub(crate) fn range_text(&self, keys: &KeyRange) -> String {
-        let text = |key: &[u8]| self.security.auditor.key_text(self.tenant.audit_uid(), key);
-        let (key, end) = keys.to_pair();
-        format!("[{}, {})", text(&key), text(&end))
     }
 
     /// Records a rejected request of a stream.

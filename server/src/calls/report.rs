@@ -1,7 +1,7 @@
 //! Reports where the time of a unary call went: in the log if it was slow, and in a trace.
 
 use super::connection::Connection;
-use holdfast_audit::{OutcomeClass, ShownKeys};
+use holdfast_audit::OutcomeClass;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
@@ -37,9 +37,9 @@ impl FinishedCall<'_> {
         self.error.map_or(Code::Ok, Status::code)
     }
 
-    /// The keys in the form that the audit rules permit, so that the server's log reveals no more
+    /// The keys, if the audit rules record them, so that the server's log reveals no more
     /// than the audit log.
-    fn keys(&self) -> Option<ShownKeys> {
+    fn keys(&self) -> Option<String> {
         let audited = self.entry.0.as_ref()?;
         let class = match self.error {
             None => OutcomeClass::Ok,
@@ -106,11 +106,6 @@ impl<'a> Reporter<'a> {
     fn log_slow(&self, call: &FinishedCall<'_>, timings: &Timings, omitted: u64) {
         let rounded_millis = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
         let millis = |phase| Some(rounded_millis(timings.of(phase))).filter(|millis| *millis > 0.0);
-        let (keys, keys_hashed) = match call.keys() {
-            Some(ShownKeys::Plain(list)) => (Some(truncated(&list)), None),
-            Some(ShownKeys::Hashed(list)) => (None, Some(truncated(&list))),
-            None => (None, None),
-        };
         let counts = &timings.counts;
         tracing::warn!(
             method = call.rpc.path(),
@@ -118,8 +113,7 @@ impl<'a> Reporter<'a> {
             user = call.user.map(truncated),
             "remote-addr" = self.connection.client_address.map(tracing::field::display),
             code = CODES[call.code() as usize % CODES.len()],
-            keys,
-            keys_hashed,
+            keys = call.keys().as_deref().map(truncated),
             keys_examined = counts.keys_examined,
             keys_returned = counts.keys_returned,
             keys_deleted = counts.keys_deleted,

@@ -1,8 +1,6 @@
 //! Encryption at rest.
 
 #[cfg(feature = "all")]
-mod audit_hashes;
-#[cfg(feature = "all")]
 mod key_service;
 #[cfg(feature = "all")]
 mod kms_plugin;

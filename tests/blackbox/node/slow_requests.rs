@@ -102,7 +102,7 @@ async fn the_wait_for_other_members_is_named() {
 async fn keys_are_shown_as_the_audit_rules_say() {
     holdfast_only!();
     let rules = "rules:
-  - {key_prefix: /secret/, level: keys_hashed}
+  - {key_prefix: /secret/, level: metadata}
   - {key_prefix: /open/, level: keys}
   - {level: metadata}";
     let audited = AuditedServer::start(rules, &[ALL_ARE_SLOW]).await;
@@ -126,7 +126,7 @@ async fn keys_are_shown_as_the_audit_rules_say() {
     let bob = auth_server.user("bob", &[(Readwrite, "/", "0")]).await;
     bob.delete(del_range("/secret/", "/secret0")).await.unwrap();
     let found = line(log, &[("user", "bob")]).await;
-    assert!(found["keys_hashed"].is_string() && found["keys"].is_null());
+    assert!(found["keys"].is_null(), "{found}");
     assert_eq!(found["keys_deleted"], 1);
 
     let carol = auth_server.user("carol", &[(Readwrite, "/", "0")]).await;

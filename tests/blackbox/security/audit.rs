@@ -13,7 +13,7 @@ use holdfast_harness::security::{
 };
 use holdfast_harness::{
     Kind::Readwrite,
-    RawWatch, ServerOptions, denied, holdfast_only, password_of, unidentified, watch_key,
+    RawWatch, Server, ServerOptions, denied, holdfast_only, password_of, unidentified, watch_key,
     wire::{IntoOp, always, b, get, put, put_leased, range},
 };
 use holdfast_proto::etcdserverpb as pb;
@@ -112,8 +112,6 @@ const LEVELS: &str = r"
 rules:
 - key_prefix: plain/
   level: keys
-- key_prefix: hashed/
-  level: keys_hashed
 - rpc: KV/Range
   outcome: ok
   level: none
@@ -126,7 +124,7 @@ async fn keys_are_recorded_according_to_the_rules_and_values_are_never_recorded(
     let audited = AuditedServer::start(LEVELS, &[]).await;
     let (root, file) = (&audited.auth_server.root, &audited.file);
     let value = "value-of-the-test";
-    for key in ["plain/1", "hashed/1", "hashed/2", "hashed/1", "silent/1"] {
+    for key in ["plain/1", "silent/1"] {
         root.put(put(key, value)).await.unwrap();
     }
     let txn = always(vec![
@@ -145,22 +143,9 @@ async fn keys_are_recorded_according_to_the_rules_and_values_are_never_recorded(
         .into_iter()
         .filter(|record| record["rpc"] == "KV/Put")
         .collect();
-    assert_eq!(puts.len(), 5);
+    assert_eq!(puts.len(), 2);
     assert_eq!(puts[0]["keys"], json!([["plain/1"]]));
-    assert_eq!(puts[0].get("keys_hashed"), None);
-    for hashed in &puts[1..4] {
-        assert_eq!(hashed.get("keys"), None);
-        assert!(hashed["keys_hashed"][0][0].as_str().unwrap().len() >= 16);
-    }
-    assert_eq!(
-        puts[1]["keys_hashed"], puts[3]["keys_hashed"],
-        "the same key is recognised"
-    );
-    assert_ne!(puts[1]["keys_hashed"], puts[2]["keys_hashed"]);
-    assert_eq!(
-        (puts[4].get("keys"), puts[4].get("keys_hashed")),
-        (None, None)
-    );
+    assert_eq!(puts[1].get("keys"), None);
     let txn = file.end_of("KV/Txn", "root").await;
     assert_eq!(txn["keys"][0], json!(["plain/in a txn"]));
     let ranges: Vec<_> = file
@@ -174,7 +159,7 @@ async fn keys_are_recorded_according_to_the_rules_and_values_are_never_recorded(
     );
     assert_eq!(ranges.len(), 2, "that of silent/1 is not told: {ranges:?}");
     let text = String::from_utf8(file.bytes()).unwrap();
-    for never in [value, "hashed/1", "hashed/2", "silent/1"] {
+    for never in [value, "silent/1"] {
         assert!(!text.contains(never), "{never:?} in the audit log");
     }
 }
@@ -372,6 +357,23 @@ async fn no_name_in_a_certificate_breaks_a_line() {
     check_lines(&file);
 }
 
+/// Rules of release 0.2.0 that keep key names out of the log.
+const HASHED: &str = "rules: [{level: keys_hashed}]";
+
+#[test]
+fn a_rule_that_asks_for_hashed_key_names_stops_the_start() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let rules = folder.path().join("rules.yaml");
+    std::fs::write(&rules, HASHED).unwrap();
+    let flag = format!("--audit-rules-file={}", rules.display());
+    let exit = Server::refusal(ServerOptions::new().flag(flag));
+    assert!(
+        exit.failed() && exit.logged("use level metadata"),
+        "{exit:#?}"
+    );
+}
+
 #[tokio::test]
 async fn rules_are_reloaded_by_sighup_and_a_bad_file_changes_nothing() {
     holdfast_only!();
@@ -391,6 +393,7 @@ async fn rules_are_reloaded_by_sighup_and_a_bad_file_changes_nothing() {
             .reload(bad, "cannot reload the audit log's rules")
             .await;
     }
+    audited.reload(HASHED, "use level metadata").await;
     root.put(put("between", "v")).await.unwrap();
     grant_lease(root, "a mark").await;
     file.end_of("Lease/LeaseGrant", "root").await;

@@ -121,14 +121,10 @@ async fn a_new_member_is_no_gap_but_a_removed_one_is() {
 }
 
 #[test]
-fn the_changes_of_a_certificate_and_of_a_hashed_key_are_found() {
+fn the_changes_of_a_certificate_and_of_a_key_are_found() {
     holdfast_only!();
     let site = Site::new();
-    fs::write(site.path("hash.key"), "5a".repeat(32)).unwrap();
-    let server = site.strict(&[&format!(
-        "--audit-hash-key-file={}",
-        site.path("hash.key").display()
-    )]);
+    let server = site.strict(&[]);
     run(&site, &server, "default", "tenant create acme --out=acme");
     let acme = |arguments: &str| run(&site, &server, "acme", arguments);
     for command in ["put k 1", "put other 1", "get k", "del a z", "role list"] {

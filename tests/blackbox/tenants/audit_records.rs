@@ -38,16 +38,14 @@ fn texts<'a>(records: &'a [Value], field: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-async fn a_tenant_with_a_reused_number_inherits_neither_records_nor_hashes() {
+async fn a_tenant_with_a_reused_number_inherits_no_records() {
     holdfast_only!();
     let site = Site::new();
-    let (file, key) = (AuditFile::beside(&site.path("")), site.path("hash.key"));
-    fs::write(&key, "5a".repeat(32)).unwrap();
-    let flag = format!("--audit-hash-key-file={}", key.display());
+    let file = AuditFile::beside(&site.path(""));
     let mut puts = Vec::new();
     // Like a restore, the second data directory assigns the number again. The name repeats, too.
     for _ in 0..2 {
-        let mut server = site.strict(&[&file.flag(), &flag]);
+        let mut server = site.strict(&[&file.flag()]);
         let root = create(&server.root().await, "bank")
             .await
             .raw(&server, "root")
@@ -63,7 +61,6 @@ async fn a_tenant_with_a_reused_number_inherits_neither_records_nor_hashes() {
         "it reads the records of another tenant"
     );
     assert_eq!(first[0]["tenant_id"], second[0]["tenant_id"]);
-    assert_ne!(first[0]["keys_hashed"], second[0]["keys_hashed"]);
     for (uid, found) in &puts {
         assert_eq!(texts(found, "tenant_uid"), [uid]);
     }

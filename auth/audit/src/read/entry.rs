@@ -37,7 +37,8 @@ pub struct Entry {
     pub class: Option<String>,
     /// Keys (one element) and ranges (two elements).
     keys: Vec<Vec<Option<Text>>>,
-    pub(super) keys_hashed: Vec<Vec<Option<String>>>,
+    /// Release 0.2.0 could record hashes in place of `keys`.
+    pub(super) keys_hashed: Option<IgnoredAny>,
     pub(super) keys_truncated: bool,
     /// Serial number of the client's certificate.
     pub(super) certificate: Option<String>,

@@ -1,7 +1,7 @@
 //! Finds the records of requests that may concern a key.
 //!
-//! A record that cannot rule the key out matches. Otherwise a client could hide a change in a
-//! range whose ends are hashed, or behind more keys than a record holds.
+//! A record that cannot rule the key out matches. Otherwise a client could hide a change behind
+//! more keys than a record holds.
 
 use super::entry::Entry;
 use crate::KeySpan;
@@ -20,45 +20,32 @@ const KEY_WRITING_RPCS: [&[u8]; 5] = [
 #[derive(Clone, Debug)]
 pub enum KeyFilter {
     /// One key.
-    Key {
-        /// Its name.
-        name: Vec<u8>,
-        /// From [`crate::Auditor::key_hashes`].
-        hashes: Vec<String>,
-    },
+    Key(Vec<u8>),
     /// All keys that begin with these bytes.
     Prefix(Vec<u8>),
 }
 
 impl KeyFilter {
     pub(super) fn may_match(&self, entry: &Entry) -> bool {
-        if entry.keys().next().is_none() && entry.keys_hashed.is_empty() {
+        // A hash may stand for any key.
+        if entry.keys_hashed.is_some() {
+            return true;
+        }
+        if entry.keys().next().is_none() {
             return entry
                 .rpc
                 .as_ref()
                 .is_some_and(|rpc| KEY_WRITING_RPCS.contains(&rpc.0.as_slice()));
         }
-        // Hashes do not keep the order of keys, so they can rule out only a single key, and neither
-        // a range nor a prefix.
-        entry.keys_truncated
-            || entry.keys().any(|span| self.overlaps(span))
-            || entry
-                .keys_hashed
-                .iter()
-                .any(|ends| match (self, ends.as_slice()) {
-                    (Self::Key { hashes, .. }, [Some(hash)]) => hashes.contains(hash),
-                    _ => true,
-                })
+        entry.keys_truncated || entry.keys().any(|span| self.overlaps(span))
     }
 
     fn overlaps(&self, span: KeySpan<'_>) -> bool {
         match (self, span) {
             (Self::Prefix(prefix), span) => span.touches(prefix),
-            (Self::Key { name, .. }, KeySpan::Point(key)) => name == key,
-            (Self::Key { name, .. }, KeySpan::Span(start, end)) => {
-                (start..end).contains(&name.as_slice())
-            }
-            (Self::Key { name, .. }, KeySpan::From(start)) => start <= name.as_slice(),
+            (Self::Key(name), KeySpan::Point(key)) => name == key,
+            (Self::Key(name), KeySpan::Span(start, end)) => (start..end).contains(&name.as_slice()),
+            (Self::Key(name), KeySpan::From(start)) => start <= name.as_slice(),
         }
     }
 }
@@ -69,10 +56,7 @@ mod tests {
 
     #[test]
     fn a_record_matches_unless_it_rules_the_key_out() {
-        let key = KeyFilter::Key {
-            name: b"k".into(),
-            hashes: vec!["11".into()],
-        };
+        let key = KeyFilter::Key(b"k".into());
         // Each case: a record's fields, and whether it matches the key `k` and the prefix `k`.
         for (fields, expected) in [
             (r#""keys":[["a"],["k"]]"#, [true, true]),
@@ -81,7 +65,6 @@ mod tests {
             (r#""keys":[["a","k"],["l",null]]"#, [false, false]),
             (r#""keys":[["a"]],"keys_truncated":true"#, [true, true]),
             (r#""keys_hashed":[["11"]]"#, [true, true]),
-            (r#""keys_hashed":[["22"]]"#, [false, true]),
             (r#""keys_hashed":[["22","33"]]"#, [true, true]),
             (r#""rpc":"KV/Put""#, [true, true]),
             (r#""rpc":"KV/Range""#, [false, false]),

@@ -271,8 +271,7 @@ impl Rules {
                 key_requirements.keyless_prefixes |= candidate.prefix.unwrap_or(0);
             }
             key_requirements.prefixes.extend(prefix);
-            key_requirements.plain |= rule.level == Level::Keys;
-            key_requirements.hashed |= rule.level == Level::KeysHashed;
+            key_requirements.is_listed |= rule.level.has_keys();
             candidates.push(candidate);
             // No request gets past a rule without conditions on keys or outcome.
             if candidate.is_unconditional() {
@@ -306,9 +305,6 @@ pub enum RulesError {
         /// What failed.
         source: io::Error,
     },
-    /// The file with the key for hashes is unreadable or invalid.
-    #[error("--audit-hash-key-file {}: {}", .0.display(), .1)]
-    HashKey(PathBuf, io::Error),
     /// Invalid syntax; the message has the position.
     #[error("audit rules: {0}")]
     Text(String),

@@ -31,7 +31,7 @@ struct RawRule {
     tenant: PatternList,
     outcome: Option<RawOutcome>,
     key_prefix: Option<String>,
-    level: Level,
+    level: String,
     delivery: Option<Delivery>,
 }
 
@@ -117,6 +117,7 @@ fn validate_rule(raw: RawRule, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, St
         Some(RawOutcome::Denied) => Some(OutcomeClass::Denied),
         Some(RawOutcome::Failed) => Some(OutcomeClass::Failed),
     };
+    let level = parse_level(&raw.level)?;
     let delivery = raw.delivery.unwrap_or(Delivery::ChangesFirst);
     if delivery == Delivery::Strict && outcome.is_some() {
         return Err(
@@ -124,7 +125,7 @@ fn validate_rule(raw: RawRule, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, St
                 .to_owned(),
         );
     }
-    if delivery == Delivery::Strict && raw.level == Level::None {
+    if delivery == Delivery::Strict && level == Level::None {
         return Err("delivery strict needs a level other than none".to_owned());
     }
     let prefix = match raw.key_prefix {
@@ -145,9 +146,22 @@ fn validate_rule(raw: RawRule, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, St
         tenants: patterns("tenant", &raw.tenant)?,
         outcome,
         prefix,
-        level: raw.level,
+        level,
         delivery,
     })
+}
+
+fn parse_level(text: &str) -> Result<Level, String> {
+    match text {
+        "none" => Ok(Level::None),
+        "metadata" => Ok(Level::Metadata),
+        "keys" => Ok(Level::Keys),
+        "keys_hashed" => Err(
+            "level keys_hashed was removed: use level metadata, which leaves the key names out"
+                .to_owned(),
+        ),
+        _ => Err(format!("level: {text:?} is not none, metadata or keys")),
+    }
 }
 
 /// The index of a prefix. Rules with the same prefix share it.
@@ -210,8 +224,8 @@ mod tests {
     #[test]
     fn a_parse_error_names_its_position() {
         assert_rejected(
-            "rules:\n- level: all\n",
-            &["rules[0].level", "all", "line 2"],
+            "rules:\n- outcome: all\n",
+            &["rules[0].outcome", "all", "line 2"],
         );
         assert_rejected(
             "rules:\n- level: keys\n  levle: keys\n",
@@ -219,7 +233,7 @@ mod tests {
         );
         assert_rejected("rules:\n- rpc: KV/Put\n", &["rules[0]", "level"]);
         assert_rejected("rule: []\n", &["unknown field `rule`"]);
-        assert_rejected("{\"rules\":[{\"level\":1}]}", &["line 1"]);
+        assert_rejected("{\"rules\":[{\"outcome\":1}]}", &["line 1"]);
         assert_rejected("", &["audit rules"]);
         assert_rejected("- level: keys", &["audit rules"]);
         assert_rejected(
@@ -243,6 +257,11 @@ mod tests {
         assert_rejected(
             &second("level: none, delivery: strict"),
             &["rule 2", "none"],
+        );
+        assert_rejected(&second("level: all"), &["rule 2", "\"all\" is not none"]);
+        assert_rejected(
+            &second("level: keys_hashed"),
+            &["rule 2", "keys_hashed was removed: use level metadata"],
         );
         for rpc in ["Put", "KV/", "/Put", "K*/Put", "KV/P*", "a/b/c", "''"] {
             assert_rejected(
@@ -278,7 +297,7 @@ mod tests {
         let rules = Rules::parse(
             "rules:\n\
              - {rpc: KV/Put, principal: [root, 'svc-*'], level: keys, delivery: strict}\n\
-             - {principal: '', level: keys_hashed}\n\
+             - {principal: '', level: keys}\n\
              - {tenant: other, outcome: denied, level: metadata}\n\
              - {rpc: 'KV/*', level: none}\n\
              - {level: metadata}\n",
@@ -298,7 +317,7 @@ mod tests {
             found.iter().map(|candidate| candidate.level).collect()
         };
         assert_eq!(levels("default", Some("svc-1"), "KV/Put"), [Level::Keys]);
-        assert_eq!(levels("default", None, "KV/Put"), [Level::KeysHashed]);
+        assert_eq!(levels("default", None, "KV/Put"), [Level::Keys]);
         // Only a rule of level `none` is reached, so nothing is recorded.
         assert_eq!(levels("default", Some("alice"), "KV/Put"), []);
         assert_eq!(

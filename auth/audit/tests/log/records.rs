@@ -97,7 +97,7 @@ fn hostile_names_and_keys_cannot_break_a_line() {
 fn rules_choose_by_outcome_and_keys() {
     let log = TestLog::new();
     let text = "rules:\n\
-        - {key_prefix: /secret/, level: keys_hashed}\n\
+        - {key_prefix: /secret/, level: metadata}\n\
         - {outcome: denied, level: keys}\n\
         - {outcome: failed, level: metadata}\n\
         - {level: none}\n";
@@ -133,7 +133,7 @@ fn rules_choose_by_outcome_and_keys() {
     );
     has(1, r#""outcome":"Unavailable","class":"failed""#);
     assert!(!lines[1].contains("keys"), "{}", lines[1]);
-    has(2, r#""keys_hashed":[[""#);
+    has(2, r#""class":"ok""#);
     assert!(!lines[2].contains("/secret/"), "{}", lines[2]);
 }
 

@@ -15,7 +15,7 @@ pub use settings::{config, short_name};
 
 use holdfast_proto::Rpc;
 
-use holdfast_audit::{KeySpan, Keys, OutcomeClass, Plan, PlatformAction, Record, ShownKeys};
+use holdfast_audit::{KeySpan, Keys, OutcomeClass, Plan, PlatformAction, Record};
 use holdfast_auth::{KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_login::Identified;
 use holdfast_state::TenantUid;
@@ -208,7 +208,7 @@ impl PendingRecord {
     }
 
     /// What the record shows of the request's keys, if the call has this outcome.
-    pub fn shown_keys(&self, class: OutcomeClass) -> Option<ShownKeys> {
+    pub fn shown_keys(&self, class: OutcomeClass) -> Option<String> {
         self.plan.shown_keys(&self.details.lock().keys, class)
     }
 

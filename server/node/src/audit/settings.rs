@@ -3,14 +3,12 @@
 use super::client::CONNECT;
 use super::peer::PEER_RPCS;
 use holdfast_audit::{
-    AuditorConfig, FileConfig, HashKey, NodeKey, Rules, RulesError, SinkConfig, SyncPolicy,
-    SyslogTarget,
+    AuditorConfig, FileConfig, NodeKey, Rules, RulesError, SinkConfig, SyncPolicy, SyslogTarget,
 };
 use holdfast_config::{AuditSink, AuditSync, Config, Host, Profile};
 use holdfast_proto::Rpc;
 use holdfast_state::DEFAULT_TENANT;
 use holdfast_storage::disk::{Purpose, space_at};
-use std::path::Path;
 use std::time::Duration;
 
 /// Repetitions of a record are counted, and written as one record at this interval. A crash loses
@@ -30,7 +28,7 @@ pub fn short_name(rpc: Rpc) -> String {
 /// The audit log's configuration.
 ///
 /// # Errors
-/// The rules or the key for hashes cannot be read or are invalid.
+/// The rules cannot be read or are invalid.
 pub fn config(
     config: &Config,
     profile: Profile,
@@ -41,7 +39,6 @@ pub fn config(
     let cluster = format!("{cluster:x}");
     let mut auditor_config =
         AuditorConfig::new(&config.name, &cluster, crate::version::HOLDFAST, key);
-    auditor_config.hash_key = audit.hash_key_file.as_deref().map(hash_key).transpose()?;
     auditor_config.deadline = audit.deadline;
     auditor_config.fold_interval = Some(FOLD_INTERVAL);
     auditor_config.retention_period = Some(RETENTION_PERIOD);
@@ -101,8 +98,4 @@ pub fn config(
         })
         .collect();
     Ok(auditor_config)
-}
-
-fn hash_key(path: &Path) -> Result<HashKey, RulesError> {
-    HashKey::read(path).map_err(|error| RulesError::HashKey(path.to_owned(), error))
 }

@@ -59,7 +59,7 @@ impl AuditSearch {
     /// # Errors
     /// A condition is invalid, or this member writes no audit files.
     pub fn new(node: &Node, tenant: &Tenant, request: &pb::AuditRequest) -> Result<Self, Status> {
-        let mut filter = tenant_filter(owner(node, tenant), request)
+        let filter = tenant_filter(owner(node, tenant), request)
             .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")))?;
         // All sinks get the same records.
         let log_path = node
@@ -73,19 +73,10 @@ impl AuditSearch {
         let log_path = log_path.ok_or_else(|| {
             Status::failed_precondition("etcdserver: this member writes no audit files")
         })?;
-        let auditor = node.security.auditor.clone();
-        filter.keys = match request.key.to_vec() {
-            name if name.is_empty() => None,
-            prefix if request.key_is_prefix => Some(KeyFilter::Prefix(prefix)),
-            name => Some(KeyFilter::Key {
-                hashes: auditor.key_hashes(tenant.audit_uid(), tenant.id.0, &name),
-                name,
-            }),
-        };
         Ok(AuditSearch {
             log_path,
             filter,
-            auditor,
+            auditor: node.security.auditor.clone(),
             deadline: node.config.audit.deadline,
         })
     }
@@ -209,7 +200,11 @@ fn tenant_filter(owner: Option<Owner>, request: &pb::AuditRequest) -> Result<Fil
         },
         since: time(&request.since)?,
         until: time(&request.until)?,
-        keys: None,
+        keys: match request.key.to_vec() {
+            name if name.is_empty() => None,
+            prefix if request.key_is_prefix => Some(KeyFilter::Prefix(prefix)),
+            name => Some(KeyFilter::Key(name)),
+        },
         certificate: Some(request.certificate.clone()).filter(|serial| !serial.is_empty()),
         // A search for changes omits denied requests, unless it selects an outcome itself.
         predicate: match (request.changes, request.outcome.is_empty()) {

@@ -11,13 +11,9 @@ impl Node {
     /// The hashes of this member's settings, which it sends to its peers instead of the values.
     pub(super) fn setting_digests(&self) -> &[SettingDigest] {
         self.cluster.setting_digests.get_or_init(|| {
-            // The keyed hash of a fixed name identifies the key.
-            let audit_key_id = self.security.auditor.key_text(None, b"key id");
-            let all = self.config.shared_settings(
-                self.identity.profile,
-                &self.backup_key_id(),
-                &audit_key_id,
-            );
+            let all = self
+                .config
+                .shared_settings(self.identity.profile, &self.backup_key_id());
             let digests = all.into_iter().map(|(name, value)| SettingDigest {
                 name: name.to_owned(),
                 digest: u64::from_be_bytes(

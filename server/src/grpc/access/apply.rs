@@ -198,7 +198,7 @@ fn plan(
                 batch,
                 format!("auth revision {revision} to {auth_revision}"),
             ));
-            records = change_records::between(&before, &after, &CallAudit::new(connection));
+            records = change_records::between(&before, &after);
         }
     }
     let response = encode_response(pb::AccessApplyResponse {

@@ -1,7 +1,7 @@
 //! Describes the changes of an `AccessApply` for the audit log, for example as `change user "ada",
 //! +role "ops"`.
 
-use crate::calls::audit::CallAudit;
+use crate::calls::audit::range_text;
 use holdfast_auth::{AccessSpec, Bindings, Issuer, KeyRange, Role, UserLimits, UserSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +22,9 @@ type Properties = BTreeMap<String, Option<KeyRange>>;
 
 /// The records for the changes from `before` to `after`. Both specs need to contain only what
 /// differs.
-pub(super) fn between(
-    before: &AccessSpec,
-    after: &AccessSpec,
-    audit: &CallAudit<'_>,
-) -> Vec<ChangeRecord> {
+pub(super) fn between(before: &AccessSpec, after: &AccessSpec) -> Vec<ChangeRecord> {
     let mut records = compare("role", &before.roles, &after.roles, |role| {
-        role_properties(role, audit)
+        role_properties(role)
     });
     records.extend(compare(
         "user",
@@ -92,13 +88,9 @@ fn limit_properties(limits: UserLimits) -> impl Iterator<Item = (String, Option<
         .map(|(limit, value)| (format!("{}={value}", limit.name()), None))
 }
 
-fn role_properties(role: &Role, audit: &CallAudit<'_>) -> Properties {
+fn role_properties(role: &Role) -> Properties {
     let permissions = role.permissions().map(|permission| {
-        let text = format!(
-            "{:?} {}",
-            permission.kind,
-            audit.range_text(&permission.keys)
-        );
+        let text = format!("{:?} {}", permission.kind, range_text(&permission.keys));
         (text, Some(permission.keys.clone()))
     });
     permissions.chain(limit_properties(role.limits())).collect()

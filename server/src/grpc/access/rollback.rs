@@ -7,7 +7,6 @@
 use super::apply::check_next_state;
 use super::change_records::{self, ChangeRecord};
 use super::{AccessService, STATE_BYTES_PER_KEY};
-use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
@@ -97,14 +96,10 @@ fn check(
     check_next_state(connection, &auth, &next, caller)?;
     // Record all old items except root as deleted, and those of the backup as created. A mere
     // comparison would miss a user who keeps its roles, but gets another password.
-    let (audit, mut after) = (CallAudit::new(connection), next.spec());
+    let mut after = next.spec();
     let mut kept = AccessSpec::default();
     kept.users.extend(after.users.remove_entry(ROOT));
-    let mut records = change_records::between(&auth.spec(), &kept, &audit);
-    records.extend(change_records::between(
-        &AccessSpec::default(),
-        &after,
-        &audit,
-    ));
+    let mut records = change_records::between(&auth.spec(), &kept);
+    records.extend(change_records::between(&AccessSpec::default(), &after));
     Ok(records)
 }

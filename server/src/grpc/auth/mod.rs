@@ -3,7 +3,7 @@
 pub(crate) mod passwords;
 
 use super::requirements::{PolicyOnly, RoleOnly};
-use crate::calls::audit::CallAudit;
+use crate::calls::audit::range_text;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{background_failed, refuse, unexpected_result};
@@ -425,8 +425,7 @@ impl<'a> AuthService<'a> {
         call: &Call<'_>,
         change: AuthChange,
     ) -> Result<pb::ResponseHeader, Status> {
-        call.audit()
-            .set_object(&object_of(&change, &CallAudit::new(self.connection)));
+        call.audit().set_object(&object_of(&change));
         call.audit()
             .set_related_keys(|| keys_of(&self.tenant.auth(), &change));
         let command = call.authorize_change(Command::Auth(change)).await?;
@@ -470,8 +469,7 @@ fn keys_of(auth: &AuthState, change: &AuthChange) -> Vec<KeyRange> {
 }
 
 /// The object of a change, for the audit log.
-fn object_of(change: &AuthChange, audit: &CallAudit<'_>) -> String {
-    let range = |keys: &KeyRange| audit.range_text(keys);
+fn object_of(change: &AuthChange) -> String {
     match change {
         AuthChange::Enable
         | AuthChange::Disable
@@ -490,11 +488,15 @@ fn object_of(change: &AuthChange, audit: &CallAudit<'_>) -> String {
         }
         AuthChange::RoleGrantPermission { role, permission } => match permission {
             Some(permission) => {
-                format!("{role}, {:?} {}", permission.kind, range(&permission.keys))
+                format!(
+                    "{role}, {:?} {}",
+                    permission.kind,
+                    range_text(&permission.keys)
+                )
             }
             None => role.clone(),
         },
-        AuthChange::RoleRevokePermission { role, keys } => format!("{role}, {}", range(keys)),
+        AuthChange::RoleRevokePermission { role, keys } => format!("{role}, {}", range_text(keys)),
         AuthChange::UserSetLimits { name, changes }
         | AuthChange::RoleSetLimits { name, changes } => {
             changes
