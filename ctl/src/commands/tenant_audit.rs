@@ -5,8 +5,6 @@ use holdfast_proto::admin::{AuditCoverage, TenantAuditRequest};
 use super::Context;
 use crate::{Exit, Failure, cli::TenantAuditArgs, connect::Retry, output};
 
-const OLD_MEMBER: &str = "this member runs Holdfast 0.1.0, which reports no gaps, and ignores --key-name, --key-prefix, --certificate and --changes: ask an upgraded member";
-
 pub(super) async fn run(context: &Context<'_>, args: &TenantAuditArgs) -> Result<(), Failure> {
     let key = args.key_name.as_ref().or(args.key_prefix.as_ref());
     // An empty name is also a condition: it matches unauthenticated requests.
@@ -30,13 +28,11 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantAuditArgs) -> Result
         })
         .await?;
     let failed = |status| Failure::rpc(Exit::Error, &status);
-    let mut has_coverage = false;
     while let Some(page) = pages.message().await.map_err(failed)? {
         for record in page.records {
             output::write_stdout(format!("{record}\n").as_bytes())?;
         }
         if let Some(coverage) = &page.coverage {
-            has_coverage = true;
             print_coverage(coverage);
         }
         for member in page.unanswered {
@@ -45,14 +41,6 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantAuditArgs) -> Result
                 member.member_id, member.name, member.reason
             ));
         }
-    }
-    // The coverage says which period the records cover. Only a member of 0.1.0 sends none.
-    if !has_coverage {
-        let needs_gaps = (args.since.is_some() || args.until.is_some()) && !args.allow_partial;
-        if needs_gaps || key.is_some() || args.certificate.is_some() || args.changes {
-            return Err(Failure::new(Exit::Error, OLD_MEMBER));
-        }
-        note(&format!("Warning: {OLD_MEMBER}"));
     }
     Ok(())
 }

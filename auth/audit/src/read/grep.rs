@@ -7,7 +7,7 @@ use super::{
     key_filter::KeyFilter,
     owner::Owner,
 };
-use crate::{Code, chain::NodeIdentity, record::OutcomeClass, rules::Pattern};
+use crate::{Code, record::OutcomeClass, rules::Pattern};
 
 /// Conditions that a request must meet; all given ones must match. An empty filter matches every
 /// request.
@@ -36,13 +36,20 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Returns a matching entry as the owner may read it. `writer` is from the header of its file.
-    pub(super) fn select(&self, entry: Entry, writer: Option<&NodeIdentity>) -> Option<Entry> {
+    /// Returns a matching entry as the owner may read it.
+    pub(super) fn select(&self, entry: Entry) -> Option<Entry> {
         let entry = match &self.owner {
-            Some(owner) => owner.view(entry, writer)?,
+            Some(owner) => owner.view(entry)?,
             None => entry,
         };
         self.matches(&entry).then_some(entry)
+    }
+
+    /// Whether the filter's period includes any time from `from` to `to`.
+    pub fn overlaps(&self, from: &str, to: &str) -> bool {
+        let (since, until) = (self.since.as_ref(), self.until.as_ref());
+        since.is_none_or(|since| *to >= *since.0)
+            && until.is_none_or(|until| *from <= *until.0 || from.starts_with(&until.0))
     }
 
     /// Whether an entry is a request that meets all conditions.
@@ -53,39 +60,6 @@ impl Filter {
                 serial.trim_start_matches('0') == wanted.trim_start_matches('0')
             })
         };
-        self.certificate.as_ref().is_none_or(has_serial) && self.matches_ignoring_certificate(entry)
-    }
-
-    /// Whether it is unknown if a record written by 0.1.0 matches, because such records have
-    /// neither a certificate nor a tenant UID. The search omits the record and reports a gap.
-    pub(super) fn is_undecidable(&self, entry: &Entry, writer: Option<&NodeIdentity>) -> bool {
-        if entry.tenant_uid.is_some() || entry.certificate.is_some() {
-            return false;
-        }
-        let rpc = entry.rpc.as_ref();
-        let needs_certificate =
-            self.certificate.is_some() && rpc.is_some_and(|rpc| !rpc.0.starts_with(b"Peer/"));
-        match &self.owner {
-            // The record has the tenant's name, but cannot be attributed to it by id, for example
-            // because a reset changed the id. The other conditions are not checked: the reported
-            // gap would reveal the contents of a record that may be another tenant's.
-            Some(owner) if !owner.matches_by_tenant_id(entry, writer) => entry
-                .tenant
-                .as_ref()
-                .is_some_and(|name| name.0 == owner.name.as_bytes()),
-            None if entry.source.is_none() || entry.auth.as_deref() != Some("certificate") => false,
-            _ => needs_certificate && self.matches_ignoring_certificate(entry),
-        }
-    }
-
-    /// Whether the filter's period includes any time from `from` to `to`.
-    pub fn overlaps(&self, from: &str, to: &str) -> bool {
-        let (since, until) = (self.since.as_ref(), self.until.as_ref());
-        since.is_none_or(|since| *to >= *since.0)
-            && until.is_none_or(|until| *from <= *until.0 || from.starts_with(&until.0))
-    }
-
-    fn matches_ignoring_certificate(&self, entry: &Entry) -> bool {
         let name_matches = |pattern: &Option<NamePattern>, name: &Option<Text>| match pattern {
             None => true,
             Some(pattern) => pattern.matches(name.as_ref()),
@@ -99,6 +73,7 @@ impl Filter {
                 Some(OutcomeFilter::Class(class)) => entry.class.as_deref() == Some(class.name()),
                 Some(OutcomeFilter::Code(code)) => entry.outcome.as_deref() == Some(code.name()),
             }
+            && self.certificate.as_ref().is_none_or(has_serial)
             && self.overlaps(&entry.time, &entry.time)
             && self.keys.as_ref().is_none_or(|keys| keys.may_match(entry))
             && self.predicate.is_none_or(|predicate| predicate(entry))

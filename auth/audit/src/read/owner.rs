@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::entry::Entry;
-use crate::{PlatformAction, PublicKey, chain::NodeIdentity, hex, text, timestamp_formatter};
+use crate::{PlatformAction, hex, text, timestamp_formatter};
 
 /// The fields of a platform administrator's record that the affected tenant may read, each with its
 /// name in the redacted copy. `object` and `reason` are left out because they can name other
@@ -32,28 +32,19 @@ pub struct Owner {
     pub uid: u128,
     /// The tenant's current name.
     pub name: String,
-    /// The tenant's id in this cluster.
-    pub id: u32,
     /// When the tenant was created in this cluster, in seconds since the Unix epoch.
     pub created_at: u64,
-    /// The member's [`crate::AuditorConfig::cluster`].
-    pub cluster: String,
-    /// The member's audit key.
-    pub member_key: PublicKey,
 }
 
 impl Owner {
-    /// Returns what the tenant may read of a record. `writer` is from the header of its file.
-    pub(super) fn view(&self, entry: Entry, writer: Option<&NodeIdentity>) -> Option<Entry> {
+    /// Returns what the tenant may read of a record.
+    pub(super) fn view(&self, entry: Entry) -> Option<Entry> {
         if let Some(target) = &entry.target {
             let is_affected = hex::parse_uid(target) == Some(self.uid)
                 || (target == PlatformAction::ALL_TENANTS && self.existed_at(&entry));
             return is_affected.then(|| self.redact(&entry))?;
         }
-        let is_own = match &entry.tenant_uid {
-            Some(uid) => hex::parse_uid(uid) == Some(self.uid),
-            None => self.matches_by_tenant_id(&entry, writer),
-        };
+        let is_own = entry.tenant_uid.as_deref().and_then(hex::parse_uid) == Some(self.uid);
         is_own.then_some(entry)
     }
 
@@ -77,23 +68,6 @@ impl Owner {
         text::name(&mut line, self.name.as_bytes());
         line.extend_from_slice(format!(r#","tenant_uid":"{:032x}"}}"#, self.uid).as_bytes());
         Entry::read(&line)
-    }
-
-    /// Whether a record without a UID, as 0.1.0 wrote them, belongs to this tenant.
-    ///
-    /// A tenant id is unique only within the history of one data directory. A restore changes the
-    /// cluster id and the audit key, so both must match the file's header. A rollback of the disk
-    /// changes neither, so the record must also be newer than the tenant.
-    pub(super) fn matches_by_tenant_id(
-        &self,
-        entry: &Entry,
-        writer: Option<&NodeIdentity>,
-    ) -> bool {
-        entry.tenant_id == Some(self.id)
-            && writer.is_some_and(|identity| {
-                identity.public == self.member_key && identity.cluster == self.cluster
-            })
-            && self.existed_at(entry)
     }
 
     fn existed_at(&self, entry: &Entry) -> bool {

@@ -16,17 +16,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ReadError,
-    coverage::{Coverage, GapCause},
+    coverage::Coverage,
     entry::Entry,
     grep::Filter,
     opening::{open_current_and_list_rotated, open_if_exists},
 };
 use crate::{
-    chain::NodeIdentity,
     line::CopiedLine,
     lines::{LineShape, Lines},
     shares::ProtectedClass,
-    sink::{names, resume},
+    sink::names,
 };
 
 /// A page ends when its records have this size.
@@ -52,7 +51,6 @@ pub struct Cursor {
     deleted: Option<BlockRange>,
     is_main_read: bool,
     /// The gaps found so far. Complete when the search has ended.
-    #[serde(default)]
     pub coverage: Coverage,
 }
 
@@ -164,11 +162,7 @@ impl Cursor {
             // A line is either an entry, or a line of the chain that tells the block number.
             if let Some(entry) = Entry::read(&reader.line) {
                 self.coverage.observe(&entry, filter);
-                if filter.is_undecidable(&entry, reader.writer.as_ref()) {
-                    self.coverage
-                        .add(GapCause::Version, String::new(), &entry.time, filter);
-                }
-                if let Some(entry) = filter.select(entry, reader.writer.as_ref()) {
+                if let Some(entry) = filter.select(entry) {
                     page.push(entry);
                 }
             } else if let Ok(boundary) = serde_json::from_slice::<BlockBoundary>(&reader.line) {
@@ -226,8 +220,7 @@ impl Cursor {
                     logs.remove(first).0.unread();
                 }
             } else if !reader.position.is_duplicate {
-                *next = Entry::read(&reader.line)
-                    .and_then(|entry| filter.select(entry, reader.writer.as_ref()));
+                *next = Entry::read(&reader.line).and_then(|entry| filter.select(entry));
             }
         }
         // The page is full. The next page must find the matches again that were not returned.
@@ -245,8 +238,6 @@ struct LogReader<'a> {
     position: &'a mut LogPosition,
     path: Arc<Path>,
     lines: Option<Lines<File>>,
-    /// The member that has written the open file, unless its header is damaged.
-    writer: Option<NodeIdentity>,
     /// The last line, without its newline. Empty between files, and for a line that is too long.
     line: Vec<u8>,
 }
@@ -258,7 +249,6 @@ impl<'a> LogReader<'a> {
             position,
             path: current.into(),
             lines: None,
-            writer: None,
             line: Vec::new(),
         }
     }
@@ -305,11 +295,9 @@ impl<'a> LogReader<'a> {
                 break;
             }
         }
-        let Some(mut file) = file else {
+        let Some(file) = file else {
             return Ok(false);
         };
-        self.writer = resume::header(&mut file).ok().map(|header| header.identity);
-        file.rewind().map_err(ReadError::at(&self.path))?;
         let lines = self
             .position
             .seek(file)

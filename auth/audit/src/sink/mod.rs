@@ -11,7 +11,7 @@
 mod file;
 pub(crate) mod private_file;
 mod reserve;
-pub(crate) mod resume;
+mod resume;
 mod stream;
 mod syslog;
 

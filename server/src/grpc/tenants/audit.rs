@@ -274,11 +274,6 @@ impl ClusterSearch {
             && let Some(cursor) = source.cursor.take()
         {
             match self.page(source.id, cursor, pool_slot).await {
-                // A member on 0.1.0 does not select by UID, ignores some conditions, and reports no
-                // gaps.
-                Ok(page) if !page.is_by_uid => {
-                    source.failure = Some("it runs an older version".to_owned());
-                }
                 Ok(page) => {
                     source.log_begins = Some(page.log_begins).filter(|time| !time.is_empty());
                     source.gaps = page.gaps;

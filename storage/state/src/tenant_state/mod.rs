@@ -147,7 +147,7 @@ impl Tenant {
         (self.id != TenantId::DEFAULT).then_some(self.uid.0)
     }
 
-    /// The number in audit records, by which 0.1.0 finds them.
+    /// The number in audit records. `default` has none.
     pub fn audit_id(&self) -> Option<u32> {
         (self.id != TenantId::DEFAULT).then_some(self.id.0)
     }
