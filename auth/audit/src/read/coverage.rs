@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use time::{Duration, OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::entry::{Entry, Kind};
-use super::grep::Filter;
+use super::filter::Filter;
 use crate::timestamp_formatter;
 
 /// A gap begins this long before the last line that precedes it. A record has the time at which

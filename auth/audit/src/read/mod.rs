@@ -2,7 +2,7 @@
 
 mod coverage;
 mod entry;
-mod grep;
+mod filter;
 mod key_filter;
 mod opening;
 mod owner;
@@ -20,7 +20,7 @@ use crate::{shares::ProtectedClass, sink::names};
 pub use crate::chain::{Position, PositionError};
 pub use coverage::{Coverage, Gap, GapCause};
 pub use entry::{Entry, Text};
-pub use grep::{Filter, FilterError, NamePattern, OutcomeFilter, TimePrefix};
+pub use filter::{Filter, FilterError, NamePattern, OutcomeFilter, TimePrefix};
 pub use key_filter::KeyFilter;
 pub use owner::Owner;
 pub use pages::Cursor;

@@ -18,7 +18,7 @@ use super::{
     ReadError,
     coverage::Coverage,
     entry::Entry,
-    grep::Filter,
+    filter::Filter,
     opening::{open_current_and_list_rotated, open_if_exists},
 };
 use crate::{
