@@ -1,7 +1,6 @@
 //! Blocks of lines between the writers and the sinks, and the callbacks of requests that wait for
 //! them.
 
-use holdfast_runtime::shares::Flow;
 use parking_lot::Mutex;
 use std::{
     fmt,
@@ -13,7 +12,7 @@ use std::{
     },
 };
 
-use crate::shares::ProtectedClass;
+use crate::shares::{Account, ProtectedClass};
 
 /// Called once with the result of a strict record: on an audit thread, or immediately if the record
 /// is refused. It must be quick and must not block.
@@ -106,7 +105,7 @@ pub(crate) struct ProtectedRecord {
     /// The record's bytes in [`Block::lines`].
     pub(crate) line: Range<usize>,
     pub(crate) class: ProtectedClass,
-    pub(crate) account: Flow,
+    pub(crate) account: Account,
     /// The request that waits for the record, if there is one.
     pub(crate) waiter: Option<Arc<RecordWaiter>>,
 }
@@ -132,7 +131,7 @@ impl Block {
     pub(crate) fn count_record(
         &mut self,
         start: usize,
-        protection: Option<(ProtectedClass, Flow)>,
+        protection: Option<(ProtectedClass, Account)>,
         waiter: Option<Arc<RecordWaiter>>,
     ) {
         self.records += 1;

@@ -35,8 +35,8 @@ pub struct AuditorConfig {
     /// How long repetitions of a record are counted before one line is written for all of them.
     /// `None` gives each repetition its own line.
     pub fold_interval: Option<Duration>,
-    /// The period in which a retained log, which keeps copies of protected records, may grow by one
-    /// file (`docs/operations/audit.md`, "Floods"). `None` disables the retained logs.
+    /// The period in which the retained log, which keeps copies of the records of administration,
+    /// may grow by one file (`docs/operations/audit.md`, "Floods"). `None` disables that log.
     pub retention_period: Option<Duration>,
     /// Interval between signed checkpoints while a file grows.
     pub checkpoint_every: Duration,

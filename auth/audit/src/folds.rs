@@ -6,13 +6,17 @@
 //! them, with `count` and `last_time`. For example, 1,000 equal requests give two lines, the second
 //! with `"count":999`.
 
-use holdfast_runtime::shares::Flow;
-use std::{hash::BuildHasher, ops::Range, time::SystemTime};
+use std::{
+    hash::{BuildHasher, RandomState},
+    ops::Range,
+    sync::LazyLock,
+    time::SystemTime,
+};
 
 use crate::{
     Plan,
     block::Block,
-    shares::{ProtectedClass, RANDOM_HASHER},
+    shares::{Account, ProtectedClass},
     text,
     timestamp_formatter::TimestampFormatter,
 };
@@ -21,6 +25,9 @@ use crate::{
 const SLOTS: usize = 1_024;
 /// No further fold is started while the lines of the pending folds have this total size.
 const PENDING_BYTES_MAX: usize = 1 << 20;
+
+/// A hasher with a random seed, so that clients cannot construct collisions.
+pub(crate) static RANDOM_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A hash table of one writer's records in the current fold interval.
 #[derive(Debug)]
@@ -43,7 +50,7 @@ struct Fold {
     line: Vec<u8>,
     /// The part of `line` that repetitions share. It excludes time, id and duration.
     compared: Range<usize>,
-    protection: Option<(ProtectedClass, Flow)>,
+    protection: Option<(ProtectedClass, Account)>,
     count: u64,
     last_time: SystemTime,
 }

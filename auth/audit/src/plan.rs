@@ -6,12 +6,11 @@
 
 use std::{fmt, hash::BuildHasher, sync::Arc};
 
-use holdfast_runtime::shares::Flow;
-
+use crate::folds::RANDOM_HASHER;
 use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
 use crate::rules::{CandidateRule, Rules};
-use crate::shares::{self, RANDOM_HASHER};
+use crate::shares::Account;
 use crate::{Delivery, KeySpan, Keys, Level, text};
 
 /// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
@@ -34,7 +33,7 @@ struct PlanDetails {
     /// The hash of `fixed_fields`, for recognising repeated records.
     fixed_hash: u64,
     /// The account that is charged for the caller's protected records.
-    account: Flow,
+    account: Account,
     /// The rules that match the caller and the RPC, in order.
     candidates: Box<[CandidateRule]>,
     key_requirements: KeyRequirements,
@@ -65,7 +64,7 @@ impl Plan {
         let details = PlanDetails {
             fixed_hash: RANDOM_HASHER.hash_one(&fixed_fields),
             fixed_fields,
-            account: shares::account(subject),
+            account: Account::of(subject),
             candidates: candidates.into(),
             key_requirements,
         };
@@ -134,10 +133,10 @@ impl Plan {
             .map_or(0, |details| details.fixed_hash)
     }
 
-    pub(crate) fn account(&self) -> Flow {
+    pub(crate) fn account(&self) -> Account {
         self.details
             .as_ref()
-            .map_or(Flow::new(0, 0), |details| details.account)
+            .map_or(Account::default(), |details| details.account)
     }
 
     /// Level of the begin record, if one is required. Skips rules with an outcome, since they

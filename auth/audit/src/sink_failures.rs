@@ -659,7 +659,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
     for round in 0..5 {
         one_of_each(None, "mallory", 500);
         one_of_each(Some(2), "root", 500);
-        one_of_each(None, "bob", usize::from(round == 4));
+        one_of_each(Some(3), "bob", usize::from(round == 4));
         handle.push(&Arc::new(buffer.drain(Vec::new())));
     }
     // The reserve has no deadline.

@@ -106,7 +106,7 @@ pub(crate) struct WriterBuffer {
 struct BufferState {
     block: Block,
     /// The bytes that each class of protected records has used beyond the buffer's limit.
-    reserves: [FairShares; ProtectedClass::ALL.len()],
+    reserves: [FairShares; ProtectedClass::COUNT],
     /// Repetitions of records that are being counted (see the module `folds`); `None` if that is
     /// off.
     folds: Option<FoldTable>,
@@ -167,9 +167,12 @@ impl WriterBuffer {
         durability: Durability,
         on_recorded: OnRecorded,
     ) {
-        let level = match durability {
-            Durability::Write => plan.strict_begin_level(record.keys),
-            Durability::Sync => plan.change_begin_level(record.keys),
+        let (level, class) = match durability {
+            Durability::Write => (plan.strict_begin_level(record.keys), ProtectedClass::Strict),
+            Durability::Sync => (
+                plan.change_begin_level(record.keys),
+                ProtectedClass::Administration,
+            ),
         };
         let Some(level) = level else {
             return on_recorded(Ok(()));
@@ -182,9 +185,7 @@ impl WriterBuffer {
         // The line was formatted first to learn its size. After a refusal, it is removed again.
         let refusal = if state.is_closed {
             NotRecorded::Stopped
-        } else if start >= self.limit_bytes
-            && !self.try_charge_reserve(state, start, ProtectedClass::Strict, plan)
-        {
+        } else if start >= self.limit_bytes && !self.try_charge_reserve(state, start, class, plan) {
             NotRecorded::Full
         } else {
             let refused = Arc::clone(&self.refused);
@@ -195,7 +196,7 @@ impl WriterBuffer {
                     on_recorded(result);
                 }),
             ));
-            let protection = Some((ProtectedClass::Strict, plan.account()));
+            let protection = Some((class, plan.account()));
             state.block.count_record(start, protection, Some(waiter));
             drop(guard);
             return self.wake_signal.wake();

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Records that wait for one sync. This many fit into a user's share of the space that an audit
-/// sink reserves for administration.
+/// Records that wait for one sync. This many fit into a tenant's share of the space that an
+/// audit sink reserves for administration.
 const RECORDS_PER_SYNC: usize = 256;
 
 impl Call<'_> {

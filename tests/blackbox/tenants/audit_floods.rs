@@ -1,4 +1,4 @@
-//! A flood of audit records must not rotate away the important records of other callers.
+//! A flood of audit records must not rotate away another tenant's changes of access.
 
 use super::{create, metrics::records};
 use holdfast_harness::{
@@ -12,7 +12,7 @@ use std::fs;
 const RULES: &str = "rules: [{rpc: KV/Put, level: keys, delivery: strict}, {level: keys}]";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() {
+async fn floods_rotate_no_change_of_access_of_another_tenant_away() {
     const ROUNDS: usize = 12;
     let site = Site::new();
     let file = AuditFile(site.path("audit.log"));
@@ -26,10 +26,7 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
     ]);
     let root = server.root().await;
     let hostile = create(&root, "hostile").await.raw(&server, "root").await;
-    for name in ["bob", "mallory"] {
-        root.user_add_without_password(name).await.unwrap();
-    }
-    let bob = server.raw(&site.client("bob")).await;
+    root.user_add_without_password("mallory").await.unwrap();
     let mallory = server.raw(&site.client("mallory")).await;
     for round in 0..ROUNDS {
         // Mallory and the hostile tenant flood the log with long records.
@@ -49,10 +46,8 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
                 .await
                 .unwrap_err();
         }
-        // The records of these three calls must survive.
+        // The records of this call must survive.
         root.role_add(&format!("role-{round}")).await.unwrap();
-        root.put(put("k", "v")).await.unwrap();
-        denied(bob.range(get(&format!("secret-{round}"))).await);
     }
     eventually(
         PATIENCE,
@@ -67,24 +62,18 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
         },
     )
     .await;
-    drop((root, hostile, bob, mallory));
+    drop((root, hostile, mallory));
     tokio::task::block_in_place(|| server.server.terminate());
 
     let verdict = file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
-    // The main log has lost its first records. The *retained* logs, which keep important records
-    // separately, have each dropped a part of the flood.
+    // The main log has lost its first records, and the retained log lacks a part of the flood.
     assert!(!verdict.report["first"].as_str().unwrap().starts_with("0:"));
     let retained = |name| AuditFile(site.path(&format!("audit.log.retained/{name}.log")));
-    for name in ["administration", "denied", "strict"] {
-        let lines = retained(name).lines();
-        assert!(
-            lines.iter().any(|line| line["type"] == "lost"),
-            "no flood in {name}"
-        );
-    }
-    // The retained logs are verified with the main log, and none can replace another.
-    fs::copy(retained("denied").0, retained("administration").0).unwrap();
+    let lines = retained("administration").lines();
+    assert!(lines.iter().any(|line| line["type"] == "lost"), "no flood");
+    // The retained logs of release 0.2.0 are verified too, and none can replace another.
+    fs::copy(retained("administration").0, retained("denied").0).unwrap();
     assert!(!file.verify(&["--closed"]).is_proven);
 }
 

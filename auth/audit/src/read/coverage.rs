@@ -45,7 +45,7 @@ impl GapCause {
             Self::Drop => ("drop", "the member dropped records that it could not write"),
             Self::Rotation => (
                 "rotation",
-                "files were deleted; only protected records may be left",
+                "files were deleted; only records of administration may be left",
             ),
             Self::Damage => ("damage", "a line of the log is unreadable"),
             Self::Restore => (

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{shares::ProtectedClass, sink::names};
+use crate::sink::names;
 
 pub use crate::chain::{Position, PositionError};
 pub use coverage::{Coverage, Gap, GapCause};
@@ -45,7 +45,7 @@ pub fn files(current: &Path) -> io::Result<Vec<PathBuf>> {
 /// Their directory exists and cannot be read.
 pub fn retained(current: &Path) -> Result<Vec<(PathBuf, Vec<PathBuf>)>, ReadError> {
     let mut logs = Vec::new();
-    for path in ProtectedClass::ALL.map(|class| names::retained(current, class)) {
+    for path in names::READABLE_RETAINED_LOGS.map(|log| names::retained(current, log)) {
         let listed = files(&path).map_err(ReadError::at(&path));
         match listed {
             Ok(files) if !files.is_empty() => logs.push((path, files)),

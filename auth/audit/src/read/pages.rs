@@ -2,7 +2,7 @@
 //! back a [`Cursor`].
 //!
 //! A search reads the main log from its oldest file on. Rotation may have deleted blocks, before
-//! the search or during it. The retained logs still have copies of the protected records of such
+//! the search or during it. The retained logs still have copies of some records of such
 //! blocks, so the search reads those instead, merged by time.
 
 use std::{
@@ -24,8 +24,7 @@ use super::{
 use crate::{
     line::CopiedLine,
     lines::{LineShape, Lines},
-    shares::ProtectedClass,
-    sink::names,
+    sink::names::{self, READABLE_RETAINED_LOGS},
 };
 
 /// A page ends when its records have this size.
@@ -41,7 +40,7 @@ const FILE_START_BYTES: u64 = 64;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
     main: LogPosition,
-    retained: [LogPosition; ProtectedClass::ALL.len()],
+    retained: [LogPosition; READABLE_RETAINED_LOGS.len()],
     /// The newest rotated file when the search started. The search ends with the file after it,
     /// even if the log keeps growing.
     newest: Option<String>,
@@ -194,8 +193,8 @@ impl Cursor {
     ) -> Result<(), ReadError> {
         // Each retained log that has unread lines, with its next match once that is found.
         let mut logs: Vec<(LogReader<'_>, Option<Entry>)> = Vec::new();
-        for (class, position) in ProtectedClass::ALL.into_iter().zip(&mut self.retained) {
-            logs.push((LogReader::new(&names::retained(log, class), position), None));
+        for (name, position) in READABLE_RETAINED_LOGS.into_iter().zip(&mut self.retained) {
+            logs.push((LogReader::new(&names::retained(log, name), position), None));
         }
         while !page.is_full() {
             // Pick the log with the oldest match. `None` sorts first, so every log is read up to
@@ -362,13 +361,10 @@ mod tests {
         write(&files[0], 6..11);
         write(&files[1], 11..16);
         fs::create_dir(folder.path().join("audit.log.retained")).unwrap();
-        for (first, class) in [
-            (1, ProtectedClass::Denied),
-            (2, ProtectedClass::Administration),
-        ] {
+        for (first, name) in [(1, "denied"), (2, "administration")] {
             let blocks = (first..16).step_by(2);
             let lines = blocks.flat_map(|seq| [chain_line("copied", seq), record(seq)]);
-            fs::write(names::retained(&log, class), lines.collect::<String>()).unwrap();
+            fs::write(names::retained(&log, name), lines.collect::<String>()).unwrap();
         }
         let (mut cursor, mut found) = (Cursor::default(), Vec::new());
         while !cursor.is_done() {

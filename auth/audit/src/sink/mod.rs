@@ -5,8 +5,8 @@
 //! hangs, no further blocks are queued. A sink that fails backs off and then retries.
 //!
 //! Protected records (see the module `shares`) of a late block are not dropped, but move to the
-//! sink's *reserve*, which has no deadline and is written first. After a failed write, only records
-//! of administration move there.
+//! sink's *reserve*, which has no deadline and is written first. After a failed write, only end
+//! records of administration move there.
 
 mod file;
 pub(crate) mod private_file;
@@ -445,10 +445,11 @@ impl SinkHandle {
     fn record_unwritten(&self, block: &Block, written_lines: u64) {
         let mut queue = self.queue.lock();
         // An administrator can revoke access while the sink fails. Keep such records, to write them
-        // after the recovery.
+        // after the recovery. A request that waits for its record is refused at once instead.
         let may_retry = written_lines == 0 && !queue.is_closing;
-        let is_kept =
-            |record: &ProtectedRecord| may_retry && record.class == ProtectedClass::Administration;
+        let is_kept = |record: &ProtectedRecord| {
+            may_retry && record.class == ProtectedClass::Administration && record.waiter.is_none()
+        };
         let remainder = queue
             .reserve
             .extract(block, self.limit_bytes / RESERVE_DIVISOR, is_kept);

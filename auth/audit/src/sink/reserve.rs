@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     pub(super) block: Block,
-    shares: [FairShares; ProtectedClass::ALL.len()],
+    shares: [FairShares; ProtectedClass::COUNT],
 }
 
 impl Reserve {

@@ -25,6 +25,11 @@ pub(super) fn record(
         revision: None,
         duration: Duration::ZERO,
     };
-    // Events are denials, or changes of members and users, so all are recorded as administration.
-    writer.end_administration(&plan, &record, &end);
+    // A successful event is a change of members, users or tenants. Any client can cause the others,
+    // so they must not use up the space for records of administration.
+    if outcome == Outcome::Ok {
+        writer.end_administration(&plan, &record, &end);
+    } else {
+        writer.end(&plan, &record, &end);
+    }
 }

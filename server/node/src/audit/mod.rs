@@ -166,8 +166,8 @@ impl AuditEntry {
             Rpc::UserChangePassword | Rpc::UserGrantRole | Rpc::UserRevokeRole => true,
             // A request for the list of alarms has no object, nor has an apply without effect.
             Rpc::Alarm | Rpc::AccessApply => pending.details.lock().object.is_some(),
-            // Monitoring tools poll these RPCs, which would use up their user's share of the space
-            // for records of administration.
+            // Monitoring tools poll these RPCs, which would use up their tenant's share of the
+            // space for records of administration.
             Rpc::UserList
             | Rpc::AccessExport
             | Rpc::ListRevocations

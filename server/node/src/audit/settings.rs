@@ -15,7 +15,7 @@ use std::time::Duration;
 /// those of one interval.
 const FOLD_INTERVAL: Duration = Duration::from_secs(1);
 /// With a period of a day, `--audit-file-max-count` is about the minimum number of days that the
-/// retained files cover.
+/// retained log covers.
 const RETENTION_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// `KV/Put` for `/etcdserverpb.KV/Put`.

@@ -8,13 +8,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{shares::ProtectedClass, sink::private_file::folder};
+use crate::sink::private_file::folder;
 
 /// Digits of the largest `u64`.
 const DIGITS: usize = 20;
 
 /// Limit on the files of one log.
 const MAX_FILES: usize = 100_000;
+
+/// The name of the retained log that this release writes.
+pub(crate) const RETAINED_LOG: &str = "administration";
+
+/// The names of the retained logs that are searched and verified. Release 0.2.0 wrote all three.
+pub(crate) const READABLE_RETAINED_LOGS: [&str; 3] = [RETAINED_LOG, "denied", "strict"];
 
 /// The name of a file after its rotation.
 pub(crate) fn rotated(current: &Path, first_seq: u64) -> io::Result<PathBuf> {
@@ -42,10 +48,10 @@ pub(crate) fn temporary(current: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The current file of a log's retained log for a class: `audit.log.retained/denied.log`.
-pub(crate) fn retained(current: &Path, class: ProtectedClass) -> PathBuf {
+/// The current file of a retained log: `audit.log.retained/administration.log`.
+pub(crate) fn retained(current: &Path, log: &str) -> PathBuf {
     let mut name = current.as_os_str().to_owned();
-    name.push(format!(".retained/{}.log", class.name()));
+    name.push(format!(".retained/{log}.log"));
     PathBuf::from(name)
 }
 

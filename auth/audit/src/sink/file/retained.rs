@@ -1,19 +1,23 @@
-//! Retained logs, which keep copies of protected records for longer than the main log.
+//! The retained log, which keeps copies of the records of administration for longer than the main
+//! log.
 //!
-//! The main log is rotated by size, so a client could erase the record of an action by flooding the
-//! log. Therefore each class of protected records (see the module `shares`) is also copied into a
-//! log of its own, with its own hash chain and rotation.
+//! The main log is rotated by size, so a tenant could erase another tenant's changes of access by
+//! flooding the log. Therefore these records are also copied into a log of their own, with its own
+//! hash chain and rotation.
 //!
-//! A retained log grows by at most one file in each retention period, and each account gets a fair
-//! share of that size. With ten rotated files, a copy therefore lasts about ten periods, whatever
-//! other clients do. Records beyond an account's share are only in the main log.
+//! The retained log grows by at most one file in each retention period, and each tenant gets a fair
+//! share of that size (see the module `shares`). With ten rotated files, a copy therefore lasts
+//! about ten periods, whatever other tenants do. Records beyond a share are only in the main log.
 
 use std::{
     io,
     time::{Duration, Instant},
 };
 
-use super::{FileSink, FileSinkConfig, last_line, names};
+use super::{
+    FileSink, FileSinkConfig, last_line,
+    names::{self, RETAINED_LOG},
+};
 use crate::{
     FileConfig, Notice, SinkConfig, SyncPolicy,
     block::{Block, ProtectedRecord},
@@ -26,29 +30,23 @@ use crate::{
 /// record is charged for them, because a client can make each record a block of its own.
 const BLOCK_OVERHEAD_BYTES: usize = 320;
 
-/// A file sink with its retained logs.
+/// A file sink with its retained log.
 pub(crate) struct RetainingSink {
     main: FileSink,
-    retained: [RetainedLog; ProtectedClass::ALL.len()],
+    /// None until there is a record to copy.
+    retained: Option<FileSink>,
+    shares: FairShares,
     period: Duration,
     period_started_at: Instant,
-}
-
-struct RetainedLog {
-    class: ProtectedClass,
-    config: FileSinkConfig,
-    /// None until the class has a record.
-    sink: Option<FileSink>,
-    shares: FairShares,
     /// Records that were not copied, and that no `lost` line counts yet.
     omitted: u64,
-    /// When the last write failed; none if it succeeded.
+    /// When the last copy failed; none if it succeeded.
     failed_at: Option<Instant>,
 }
 
-fn file_config(main: &FileConfig, class: ProtectedClass) -> FileConfig {
+fn file_config(main: &FileConfig) -> FileConfig {
     FileConfig {
-        path: names::retained(&main.path, class),
+        path: names::retained(&main.path, RETAINED_LOG),
         // Requests wait for one sync only, that of the original.
         sync: match main.sync {
             SyncPolicy::None => SyncPolicy::None,
@@ -58,53 +56,46 @@ fn file_config(main: &FileConfig, class: ProtectedClass) -> FileConfig {
     }
 }
 
+fn open_retained(main: &FileSink) -> io::Result<FileSink> {
+    FileSink::open(FileSinkConfig {
+        file: file_config(&main.config.file),
+        ..main.config.clone()
+    })
+}
+
 impl RetainingSink {
-    /// Continues the retained logs that exist, which seals what a crash has left in them.
+    /// Continues the retained log if it exists, which seals what a crash has left in it.
     pub(crate) fn open(main: FileSink, period: Duration) -> io::Result<Self> {
-        let mut retained = ProtectedClass::ALL.map(|class| RetainedLog {
-            class,
-            config: FileSinkConfig {
-                file: file_config(&main.config.file, class),
-                ..main.config.clone()
-            },
-            sink: None,
-            shares: FairShares::default(),
-            omitted: 0,
-            failed_at: None,
-        });
-        for log in &mut retained {
-            let path = &log.config.file.path;
-            if path.exists() {
-                let add_path = |error| io::Error::other(format!("{}: {error}", path.display()));
-                log.sink = Some(FileSink::open(log.config.clone()).map_err(add_path)?);
-            }
-        }
+        let path = file_config(&main.config.file).path;
+        let add_path = |error| io::Error::other(format!("{}: {error}", path.display()));
+        let retained = path.exists().then(|| open_retained(&main));
         Ok(Self {
+            retained: retained.transpose().map_err(add_path)?,
             main,
-            retained,
+            shares: FairShares::default(),
             period,
             period_started_at: Instant::now(),
+            omitted: 0,
+            failed_at: None,
         })
     }
 
     fn sinks(&mut self) -> impl Iterator<Item = &mut FileSink> {
-        let retained = self.retained.iter_mut().filter_map(|log| log.sink.as_mut());
-        retained.chain([&mut self.main])
+        self.retained.iter_mut().chain([&mut self.main])
     }
-}
 
-impl RetainedLog {
-    /// Copies the records of this class from block `seq` of the main log.
-    fn copy(&mut self, from: &Block, seq: u64, is_final_block: bool) {
+    /// Copies the records of administration from the last block of the main log.
+    fn copy(&mut self, from: &Block) {
+        let seq = self.main.last_seal.map_or(0, |seal| seal.position.seq);
         let is_backing_off = self
             .failed_at
-            .is_some_and(|at| at.elapsed() < self.config.retry_after);
-        let capacity = self.config.file.max_bytes;
+            .is_some_and(|at| at.elapsed() < self.main.config.retry_after);
+        let capacity = self.main.config.file.max_bytes;
         let mut block = Block::default();
         for record in from
             .protected
             .iter()
-            .filter(|record| record.class == self.class)
+            .filter(|record| record.class == ProtectedClass::Administration)
         {
             let bytes = record.line.len() + BLOCK_OVERHEAD_BYTES;
             if is_backing_off || !self.shares.admit(record.account, bytes, capacity) {
@@ -112,7 +103,7 @@ impl RetainedLog {
                 continue;
             }
             if block.is_empty() {
-                block.lines = CopiedLine::line(self.class.name(), seq);
+                block.lines = CopiedLine::line(RETAINED_LOG, seq);
             }
             // Requests wait only for the original.
             let copy = ProtectedRecord {
@@ -122,7 +113,7 @@ impl RetainedLog {
             block.copy_record(from, &copy);
         }
         // Copy the `stop` line too, so that the next start does not report a crash for this log.
-        if is_final_block && self.sink.is_some() {
+        if self.main.has_stop_line && !from.lines.is_empty() && self.retained.is_some() {
             block.lines.extend_from_slice(last_line(&from.lines));
             block.lines.push(b'\n');
         }
@@ -140,8 +131,8 @@ impl RetainedLog {
         };
         // Tell the operator only when the log begins to fail, or recovers.
         if result.is_err() != had_failed {
-            let sink = format!("file:{}", self.config.file.path.display());
-            self.config.notices.push(match result {
+            let sink = SinkConfig::File(file_config(&self.main.config.file)).to_string();
+            self.main.config.notices.push(match result {
                 Ok(()) => Notice::Recovered { sink },
                 Err(error) => Notice::Failed {
                     sink,
@@ -152,9 +143,9 @@ impl RetainedLog {
     }
 
     fn write(&mut self, block: &Block) -> io::Result<()> {
-        let sink = match &mut self.sink {
+        let sink = match &mut self.retained {
             Some(sink) => sink,
-            none => none.insert(FileSink::open(self.config.clone())?),
+            none => none.insert(open_retained(&self.main)?),
         };
         sink.write(block, self.omitted)
     }
@@ -165,27 +156,15 @@ impl Sink for RetainingSink {
         self.main.write_block(block, lost)?;
         if self.period_started_at.elapsed() >= self.period {
             self.period_started_at = Instant::now();
-            for log in &mut self.retained {
-                log.shares = FairShares::default();
-            }
+            self.shares = FairShares::default();
         }
-        let seq = self
-            .main
-            .last_seal
-            .map_or(0, |last_seal| last_seal.position.seq);
-        let is_final_block = self.main.has_stop_line && !block.lines.is_empty();
-        for log in &mut self.retained {
-            log.copy(block, seq, is_final_block);
-        }
+        self.copy(block);
         Ok(())
     }
 
     fn next_tick_at(&self) -> Option<Instant> {
-        let retained = self
-            .retained
-            .iter()
-            .filter_map(|log| log.sink.as_ref()?.next_tick_at());
-        retained.chain(self.main.next_tick_at()).min()
+        let sinks = self.retained.iter().chain([&self.main]);
+        sinks.filter_map(Sink::next_tick_at).min()
     }
 
     fn tick(&mut self) -> io::Result<()> {
@@ -206,11 +185,8 @@ impl Sink for RetainingSink {
 
     fn configure(&mut self, config: &SinkConfig) {
         self.main.configure(config);
-        for log in &mut self.retained {
-            log.config.file = file_config(&self.main.config.file, log.class);
-            if let Some(sink) = &mut log.sink {
-                sink.config.file = log.config.file.clone();
-            }
+        if let Some(retained) = &mut self.retained {
+            retained.config.file = file_config(&self.main.config.file);
         }
     }
 }
