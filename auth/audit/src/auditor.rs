@@ -1,6 +1,6 @@
 //! The entry point of the audit log: start, stop, reload, and creation of plans and writers.
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use std::{
     fmt, io,
@@ -14,9 +14,7 @@ use std::{
 };
 
 use crate::{
-    AuditorConfig, Notice, OnRecorded, Plan, Record, Rules, SinkConfig, StartError, Stats, Subject,
-    Writer,
-    block::Durability,
+    AuditorConfig, Notice, Plan, Rules, SinkConfig, StartError, Stats, Subject, Writer,
     chain::NodeIdentity,
     collect::Collector,
     line,
@@ -30,14 +28,15 @@ use crate::{
 /// The audit log of a node. Clones share one log. Dropping the last clone ends the log without a
 /// stop line.
 #[derive(Clone)]
-pub struct Auditor(Option<Arc<RunningAuditor>>);
+pub struct Auditor(Arc<RunningAuditor>);
 
 struct RunningAuditor {
     /// The configuration at startup. Reloaded rules, sinks and deadline are in the fields below.
     config: AuditorConfig,
     /// Fields that every line of this node contains, already rendered.
     fixed_fields: Vec<u8>,
-    rules: ArcSwap<ActiveRules>,
+    /// The rules in force; `None` without sinks, because nothing is recorded then.
+    rules: ArcSwapOption<Rules>,
     /// See [`Auditor::generation`].
     generation: AtomicU64,
     collector: Arc<Collector>,
@@ -45,14 +44,6 @@ struct RunningAuditor {
     thread: Mutex<Option<JoinHandle<()>>>,
     notices: Notices,
     disk: Arc<dyn Disk>,
-}
-
-/// The rules in force. A reload replaces the whole value atomically.
-struct ActiveRules {
-    rules: Rules,
-    generation: u64,
-    /// Without sinks, every plan is empty.
-    has_sinks: bool,
 }
 
 impl Auditor {
@@ -78,11 +69,7 @@ impl Auditor {
         text::name(&mut fixed_fields, config.node.as_bytes());
         let inner = RunningAuditor {
             fixed_fields,
-            rules: ArcSwap::from_pointee(ActiveRules {
-                rules: config.rules.clone(),
-                generation: 1,
-                has_sinks: !config.sinks.is_empty(),
-            }),
+            rules: ArcSwapOption::new(active_rules(&config)),
             generation: AtomicU64::new(1),
             collector: Arc::clone(&collector),
             thread: Mutex::new(None),
@@ -110,43 +97,26 @@ impl Auditor {
             .map_err(StartError::Thread)?;
         *inner.thread.lock() = Some(thread);
         let notices = inner.notices.take();
-        Ok((Self(Some(Arc::new(inner))), notices))
-    }
-
-    /// Creates an auditor that records nothing.
-    pub fn off() -> Self {
-        Self(None)
+        Ok((Self(Arc::new(inner)), notices))
     }
 
     /// Creates a writer. Each thread that serves requests should have its own.
     pub fn writer(&self) -> Writer {
-        let inner = self.0.as_ref();
-        Writer::new(inner.map(|inner| inner.collector.add_buffer()))
+        Writer::new(self.0.collector.add_buffer())
     }
 
     /// Determines what to record of a caller's requests for one RPC. `rpc` is the last part of the
     /// service name and the method name: `"KV/Put"`.
     pub fn plan(&self, subject: &Subject<'_>, rpc: &str) -> Plan {
-        let Some(inner) = &self.0 else {
-            return Plan::silent(0);
-        };
-        let installed = inner.rules.load();
-        if !installed.has_sinks {
-            return Plan::silent(installed.generation);
+        match &*self.0.rules.load() {
+            Some(rules) => Plan::new(rules, &self.0.fixed_fields, subject, rpc),
+            None => Plan::silent(),
         }
-        Plan::new(
-            &installed.rules,
-            installed.generation,
-            &inner.fixed_fields,
-            subject,
-            rpc,
-        )
     }
 
     /// Generation of the rules. Each reload changes it, and plans of another generation are stale.
     pub fn generation(&self) -> u64 {
-        let inner = self.0.as_ref();
-        inner.map_or(0, |inner| inner.generation.load(Ordering::Acquire))
+        self.0.generation.load(Ordering::Acquire)
     }
 
     /// Replaces rules, sinks and deadline; all other settings stay as at startup. An unchanged sink
@@ -155,21 +125,17 @@ impl Auditor {
     ///
     /// # Errors
     ///
-    /// The same as [`Auditor::start`], or auditing is off. After an error the old configuration
-    /// stays in force.
+    /// The same as [`Auditor::start`], or auditing has stopped. After an error the old
+    /// configuration stays in force.
     pub fn reload(&self, config: AuditorConfig) -> Result<Vec<Notice>, StartError> {
-        let inner = self.0.as_ref().ok_or(StartError::Off)?;
-        inner.reload(config)
+        self.0.reload(config)
     }
 
     /// Waits until every sink has written or dropped all earlier records. Returns false after the
     /// timeout. Does not wait for a sink whose write hangs.
     pub fn flush(&self, timeout: Duration) -> bool {
-        let Some(inner) = &self.0 else {
-            return true;
-        };
         wait_until_closed(
-            &inner.collector.wake_signal.flush(),
+            &self.0.collector.wake_signal.flush(),
             Instant::now() + timeout,
         )
     }
@@ -177,34 +143,17 @@ impl Auditor {
     /// Records that the node stops, signs a last checkpoint, and ends the threads. Later records
     /// are lost. A sink that does not finish within `timeout` is abandoned.
     pub fn stop(&self, timeout: Duration) {
-        if let Some(inner) = &self.0 {
-            inner.stop(timeout);
-        }
+        self.0.stop(timeout);
     }
 
     /// Statistics for metrics.
     pub fn stats(&self) -> Stats {
-        let inner = self.0.as_ref();
-        inner.map_or_else(Stats::default, |inner| inner.collector.stats())
+        self.0.collector.stats()
     }
 
     /// New notices for the operator since the last call: sinks that fail, and sinks that recovered.
     pub fn notices(&self) -> Vec<Notice> {
-        let inner = self.0.as_ref();
-        inner.map_or_else(Vec::new, |inner| inner.notices.take())
-    }
-
-    /// Like [`Writer::begin`], for callers without a writer.
-    pub fn submit_strict(&self, plan: &Plan, record: &Record<'_>, on_recorded: OnRecorded) {
-        match &self.0 {
-            Some(inner) => {
-                inner
-                    .collector
-                    .event_buffer
-                    .begin(plan, record, Durability::Write, on_recorded)
-            }
-            None => on_recorded(Ok(())),
-        }
+        self.0.notices.take()
     }
 }
 
@@ -316,11 +265,7 @@ impl RunningAuditor {
             Some((generation, config.rules.digest())),
         );
         self.collector.event_buffer.push_line(&line);
-        self.rules.store(Arc::new(ActiveRules {
-            rules: config.rules,
-            generation,
-            has_sinks: !sinks.is_empty(),
-        }));
+        self.rules.store(active_rules(&config));
         *self.collector.sinks.lock() = sinks.clone();
         // Close the old sinks only now: the collector may still be handing them a block.
         for handle in &old_sinks {
@@ -366,7 +311,7 @@ impl RunningAuditor {
 impl Auditor {
     /// Adds a sink that cannot be configured, for tests.
     pub(crate) fn add_sink(&self, sink: Box<dyn Sink>) {
-        let inner = self.0.as_ref().unwrap();
+        let inner = &self.0;
         let handle = inner.spawn_sink_thread(SinkConfig::Stdout, sink).unwrap();
         inner.collector.sinks.lock().push(handle);
     }
@@ -392,6 +337,10 @@ impl fmt::Debug for Auditor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Auditor").field(&self.stats()).finish()
     }
+}
+
+fn active_rules(config: &AuditorConfig) -> Option<Arc<Rules>> {
+    (!config.sinks.is_empty()).then(|| Arc::new(config.rules.clone()))
 }
 
 fn validate_sinks(config: &AuditorConfig) -> Result<(), StartError> {

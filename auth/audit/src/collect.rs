@@ -33,7 +33,7 @@ const REUSED_BUFFER_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Collector {
     pub(crate) wake_signal: Arc<WakeSignal>,
     pub(crate) buffers: Mutex<Vec<Arc<WriterBuffer>>>,
-    /// Lines about the log itself, and strict records of callers without a writer.
+    /// Lines about the log itself.
     pub(crate) event_buffer: Arc<WriterBuffer>,
     pub(crate) sinks: Mutex<Vec<Arc<SinkHandle>>>,
     pub(crate) deadline: Mutex<Duration>,

@@ -247,7 +247,7 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start the audit thread: {0}")]
     Thread(#[source] io::Error),
-    /// The auditor was made by [`crate::Auditor::off`], or has stopped.
+    /// The auditor has stopped.
     #[error("auditing is off")]
     Off,
 }

@@ -18,11 +18,10 @@ const MAX_PRINCIPAL_BYTES: usize = 1_024;
 /// RFC 5280 permits 40 digits, but the CA of a tenant can issue any serial number.
 const MAX_SERIAL_DIGITS: usize = 128;
 
-/// What to record of one caller's requests for one RPC. It can be cached while
-/// [`crate::Auditor::generation`] equals [`Plan::generation`].
+/// What to record of one caller's requests for one RPC. It can be cached until
+/// [`crate::Auditor::generation`] changes.
 #[derive(Clone)]
 pub struct Plan {
-    generation: u64,
     /// None if nothing is recorded.
     details: Option<Arc<PlanDetails>>,
 }
@@ -41,24 +40,20 @@ struct PlanDetails {
 
 impl Plan {
     /// A plan that records nothing.
-    pub(crate) fn silent(generation: u64) -> Self {
-        Self {
-            generation,
-            details: None,
-        }
+    pub(crate) fn silent() -> Self {
+        Self { details: None }
     }
 
     /// `fixed_fields` are the fields that every record of this node contains.
     pub(crate) fn new(
         rules: &Rules,
-        generation: u64,
         fixed_fields: &[u8],
         subject: &Subject<'_>,
         rpc: &str,
     ) -> Self {
         let (candidates, key_requirements) = rules.candidates(subject, rpc);
         if candidates.is_empty() {
-            return Self::silent(generation);
+            return Self::silent();
         }
         let fixed_fields = render_fixed_fields(fixed_fields, subject, rpc);
         let details = PlanDetails {
@@ -69,7 +64,6 @@ impl Plan {
             key_requirements,
         };
         Self {
-            generation,
             details: Some(Arc::new(details)),
         }
     }
@@ -114,11 +108,6 @@ impl Plan {
     /// What the record of a request with this outcome shows of its keys, as a JSON list.
     pub fn shown_keys(&self, keys: &Keys, class: OutcomeClass) -> Option<String> {
         keys.shown(self.end_level_and_delivery(keys, class)?.0)
-    }
-
-    /// The generation of the rules that the plan was made from.
-    pub fn generation(&self) -> u64 {
-        self.generation
     }
 
     pub(crate) fn fixed_fields(&self) -> &[u8] {
@@ -190,7 +179,6 @@ impl Plan {
 impl fmt::Debug for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Plan")
-            .field("generation", &self.generation)
             .field("is_silent", &self.is_silent())
             .finish_non_exhaustive()
     }

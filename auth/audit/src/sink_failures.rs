@@ -151,7 +151,9 @@ fn begin(auditor: &Auditor, plan: &Plan) -> (Result<(), NotRecorded>, Duration) 
     let (sender, receiver) = mpsc::channel();
     let start = Instant::now();
     let on_recorded = move |result| sender.send(result).unwrap();
-    auditor.submit_strict(plan, &record(&Keys::none()), Box::new(on_recorded));
+    auditor
+        .writer()
+        .begin(plan, &record(&Keys::none()), Box::new(on_recorded));
     (
         receiver.recv_timeout(LONG_TIMEOUT).unwrap(),
         start.elapsed(),
@@ -385,7 +387,7 @@ fn a_hanging_pipe_refuses_strict_requests_and_blocks_no_writer() {
         auth: AuthMethod::None,
         source: None,
     };
-    let plan = Plan::new(&strict, 1, b"", &subject, "KV/Put");
+    let plan = Plan::new(&strict, b"", &subject, "KV/Put");
 
     // The first request waits for the write that hangs; the others are refused at once.
     let (result, time) = thread::scope(|scope| {
@@ -471,7 +473,7 @@ fn a_full_writer_loses_best_effort_records_and_refuses_strict_ones() {
         Arc::clone(&refused),
         Arc::new(WakeSignal::default()),
     ));
-    let writer = Writer::new(Some(Arc::clone(&buffer)));
+    let writer = Writer::new(Arc::clone(&buffer));
     for _ in 0..100 {
         end(&writer, &best_effort);
     }
@@ -568,7 +570,7 @@ fn changes_that_queue_up_during_a_sync_share_the_next_one() {
     let log = log(BEST_EFFORT);
     let (auditor, _) = Auditor::start(log.config.clone()).unwrap();
     let buffer = Arc::new(WriterBuffer::new(1 << 20, Arc::default(), Arc::default()));
-    let (writer, plan) = (Writer::new(Some(Arc::clone(&buffer))), plan(&auditor));
+    let (writer, plan) = (Writer::new(Arc::clone(&buffer)), plan(&auditor));
     let (sender, written) = mpsc::sync_channel(0);
     let sink = Box::new(ChannelSink(sender));
     let handle = SinkHandle::start(
@@ -623,10 +625,10 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             auth: AuthMethod::Token,
             source: None,
         };
-        Plan::new(&Rules::parse(rules).unwrap(), 1, b"", &subject, "A/B")
+        Plan::new(&Rules::parse(rules).unwrap(), b"", &subject, "A/B")
     };
     let buffer = Arc::new(WriterBuffer::new(LIMIT, Arc::default(), Arc::default()));
-    let writer = Writer::new(Some(Arc::clone(&buffer)));
+    let writer = Writer::new(Arc::clone(&buffer));
     let one_of_each = |tenant, name, times| {
         let (plain, strict) = (plan(tenant, name, BEST_EFFORT), plan(tenant, name, STRICT));
         let ended = |outcome| End {

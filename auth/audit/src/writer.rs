@@ -29,34 +29,31 @@ const WAKE_COLLECTOR_BYTES: usize = 256 << 10;
 /// causes lock contention.
 #[derive(Debug)]
 pub struct Writer {
-    buffer: Option<Arc<WriterBuffer>>,
+    buffer: Arc<WriterBuffer>,
 }
 
 impl Writer {
-    pub(crate) fn new(buffer: Option<Arc<WriterBuffer>>) -> Self {
+    pub(crate) fn new(buffer: Arc<WriterBuffer>) -> Self {
         Self { buffer }
     }
 
     /// Records that a request arrived, and reports through `on_recorded` whether a sink wrote the
     /// record. If [`Plan::is_strict`] is false, it reports success without a record.
     pub fn begin(&self, plan: &Plan, record: &Record<'_>, on_recorded: OnRecorded) {
-        match &self.buffer {
-            Some(buffer) => buffer.begin(plan, record, Durability::Write, on_recorded),
-            None => on_recorded(Ok(())),
-        }
+        self.buffer
+            .begin(plan, record, Durability::Write, on_recorded);
     }
 
     /// Writes a begin record for a call that has written keys and may now block, such as
     /// `Lock/Lock`, unless a strict rule has written one. The end record is not enough: it may come
     /// days later, as a denial, or never. The call does not wait for this record.
     pub fn begin_waiting(&self, plan: &Plan, record: &Record<'_>) {
-        if let Some(buffer) = &self.buffer
-            && plan.strict_begin_level(record.keys).is_none()
+        if plan.strict_begin_level(record.keys).is_none()
             && let Some((level, _)) = plan.end_level_and_delivery(record.keys, OutcomeClass::Ok)
         {
-            let state = &mut *buffer.state.lock();
+            let state = &mut *self.buffer.state.lock();
             let start = state.block.lines.len();
-            if state.is_closed || start >= buffer.limit_bytes {
+            if state.is_closed || start >= self.buffer.limit_bytes {
                 state.block.lost += 1;
                 return;
             }
@@ -69,26 +66,20 @@ impl Writer {
     /// Like [`Writer::begin`], for a change of access. It needs no strict rule, and a file is
     /// synced before `on_recorded` is called.
     pub fn begin_change(&self, plan: &Plan, record: &Record<'_>, on_recorded: OnRecorded) {
-        match &self.buffer {
-            Some(buffer) => buffer.begin(plan, record, Durability::Sync, on_recorded),
-            None => on_recorded(Ok(())),
-        }
+        self.buffer
+            .begin(plan, record, Durability::Sync, on_recorded);
     }
 
     /// Records how a request ended, if a rule requires it. Never blocks or fails: if the buffer is
     /// full, the record is dropped and counted.
     pub fn end(&self, plan: &Plan, record: &Record<'_>, end: &End<'_>) {
-        if let Some(buffer) = &self.buffer {
-            buffer.end(plan, record, end, false);
-        }
+        self.buffer.end(plan, record, end, false);
     }
 
     /// Like [`Writer::end`], for administration that the caller was permitted to request. Floods of
     /// other records do not displace it.
     pub fn end_administration(&self, plan: &Plan, record: &Record<'_>, end: &End<'_>) {
-        if let Some(buffer) = &self.buffer {
-            buffer.end(plan, record, end, true);
-        }
+        self.buffer.end(plan, record, end, true);
     }
 }
 
@@ -160,7 +151,7 @@ impl WriterBuffer {
 
     /// Buffers a begin record if the rules require one. Calls `on_recorded` once the record has
     /// reached `durability`, or cannot reach it.
-    pub(crate) fn begin(
+    fn begin(
         &self,
         plan: &Plan,
         record: &Record<'_>,

@@ -226,13 +226,6 @@ fn without_a_matching_rule_or_a_sink_nothing_is_planned() {
     config.rules = rules("rules: [{level: keys, delivery: strict}]");
     let error = Auditor::start(config).unwrap_err().to_string();
     assert!(error.contains("strict"), "{error}");
-    // An auditor that is off accepts all calls and records nothing.
-    let off = Auditor::off();
-    let plan = off.plan(&alice(), "KV/Put");
-    assert!(plan.is_silent());
-    send(&off, &plan, &Keys::none(), &ok());
-    assert!(off.flush(LONG_TIMEOUT));
-    off.stop(LONG_TIMEOUT);
 }
 
 #[test]

@@ -15,7 +15,6 @@ fn reloaded_rules_apply_to_new_plans() {
     assert_ne!(auditor.generation(), before);
     let plan = auditor.plan(&alice(), "KV/Put");
     assert!(plan.is_silent());
-    assert_eq!(plan.generation(), auditor.generation());
     auditor.stop(LONG_TIMEOUT);
     let text = log.text();
     // Turning auditing off is itself recorded.
