@@ -8,8 +8,8 @@ use std::{
 };
 
 use holdfast_audit::{
-    Auditor, AuditorConfig, AuthMethod, Code, End, FileConfig, KeySpan, NodeKey, Outcome, Record,
-    Rules, SinkConfig, Subject,
+    Auditor, AuditorConfig, AuthMethod, End, FileConfig, KeySpan, NodeKey, Outcome, Record, Rules,
+    SinkConfig, Subject,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,14 +50,9 @@ impl Log {
             reason: "etcdserver: permission denied",
         };
         log.record(Some("alice"), "KV/Put", b"a/1", Outcome::Ok);
-        log.record(
-            Some("bob"),
-            "KV/Range",
-            b"a/2",
-            refused(Code::PermissionDenied),
-        );
+        log.record(Some("bob"), "KV/Range", b"a/2", refused("PermissionDenied"));
         let failed = Outcome::Failed {
-            code: Code::Unavailable,
+            code: "Unavailable",
             reason: "etcdserver: no leader",
         };
         log.record(None, "KV/Put", b"b", failed);

@@ -6,16 +6,12 @@
 //! them, with `count` and `last_time`. For example, 1,000 equal requests give two lines, the second
 //! with `"count":999`.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    ops::Range,
-    sync::LazyLock,
-    time::SystemTime,
-};
+use std::{hash::BuildHasher, ops::Range, time::SystemTime};
 
 use crate::{
     Plan,
     block::Block,
+    plan::RANDOM_HASHER,
     shares::{Account, ProtectedClass},
     text,
     timestamp_formatter::TimestampFormatter,
@@ -25,9 +21,6 @@ use crate::{
 const SLOTS: usize = 1_024;
 /// No further fold is started while the lines of the pending folds have this total size.
 const PENDING_BYTES_MAX: usize = 1 << 20;
-
-/// A hasher with a random seed, so that clients cannot construct collisions.
-pub(crate) static RANDOM_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A hash table of one writer's records in the current fold interval.
 #[derive(Debug)]

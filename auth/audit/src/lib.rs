@@ -56,7 +56,7 @@ pub use keys::{KeyError, NodeKey, PublicKey};
 pub use level::{Delivery, Level};
 pub use plan::Plan;
 pub use ranges::{KeySpan, Keys};
-pub use record::{AuthMethod, Code, End, Outcome, OutcomeClass, PlatformAction, Record, Subject};
+pub use record::{AuthMethod, End, Outcome, OutcomeClass, PlatformAction, Record, Subject};
 pub use rules::{Rules, RulesError};
 pub use stats::{SinkStats, Stats};
 pub use timestamp_formatter::text as time_text;

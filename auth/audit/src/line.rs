@@ -104,7 +104,7 @@ fn push_end(out: &mut Vec<u8>, end: &End<'_>) {
         Outcome::Ok => out.extend_from_slice(br#","outcome":"OK","class":"ok""#),
         Outcome::Denied { code, reason } | Outcome::Failed { code, reason } => {
             out.extend_from_slice(br#","outcome":""#);
-            out.extend_from_slice(code.name().as_bytes());
+            out.extend_from_slice(code.as_bytes());
             out.extend_from_slice(br#"","class":""#);
             out.extend_from_slice(end.outcome.class().name().as_bytes());
             out.extend_from_slice(br#"","reason":"#);

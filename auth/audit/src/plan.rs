@@ -4,9 +4,12 @@
 //! keeps the formatted fields and the few rules that can still match. For a request, only its keys
 //! and its outcome remain to be checked.
 
-use std::{fmt, hash::BuildHasher, sync::Arc};
+use std::{
+    fmt,
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, LazyLock},
+};
 
-use crate::folds::RANDOM_HASHER;
 use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
 use crate::rules::{CandidateRule, Rules};
@@ -17,6 +20,9 @@ use crate::{Delivery, KeySpan, Keys, Level, text};
 const MAX_PRINCIPAL_BYTES: usize = 1_024;
 /// RFC 5280 permits 40 digits, but the CA of a tenant can issue any serial number.
 const MAX_SERIAL_DIGITS: usize = 128;
+
+/// A hasher with a random seed, so that clients cannot construct collisions.
+pub(crate) static RANDOM_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// What to record of one caller's requests for one RPC. It can be cached until
 /// [`crate::Auditor::generation`] changes.

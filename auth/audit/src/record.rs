@@ -101,15 +101,15 @@ pub enum Outcome<'a> {
     /// Refused because the caller is unauthenticated or lacks permission. (For callers without a
     /// user name, etcd returns `InvalidArgument`.)
     Denied {
-        /// Code of the gRPC status.
-        code: Code,
+        /// Name of the gRPC status code, such as `PermissionDenied`.
+        code: &'static str,
         /// Message of the gRPC status.
         reason: &'a str,
     },
     /// Refused or failed for any other reason.
     Failed {
-        /// Code of the gRPC status.
-        code: Code,
+        /// Name of the gRPC status code, such as `PermissionDenied`.
+        code: &'static str,
         /// Message of the gRPC status.
         reason: &'a str,
     },
@@ -146,85 +146,5 @@ impl OutcomeClass {
             Self::Denied => "denied",
             Self::Failed => "failed",
         }
-    }
-}
-
-/// A gRPC status code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(missing_docs, reason = "the names of the gRPC specification")]
-pub enum Code {
-    Ok,
-    Canceled,
-    Unknown,
-    InvalidArgument,
-    DeadlineExceeded,
-    NotFound,
-    AlreadyExists,
-    PermissionDenied,
-    ResourceExhausted,
-    FailedPrecondition,
-    Aborted,
-    OutOfRange,
-    Unimplemented,
-    Internal,
-    Unavailable,
-    DataLoss,
-    Unauthenticated,
-}
-
-impl Code {
-    const ALL: [(Self, &'static str); 17] = [
-        (Self::Ok, "OK"),
-        (Self::Canceled, "Canceled"),
-        (Self::Unknown, "Unknown"),
-        (Self::InvalidArgument, "InvalidArgument"),
-        (Self::DeadlineExceeded, "DeadlineExceeded"),
-        (Self::NotFound, "NotFound"),
-        (Self::AlreadyExists, "AlreadyExists"),
-        (Self::PermissionDenied, "PermissionDenied"),
-        (Self::ResourceExhausted, "ResourceExhausted"),
-        (Self::FailedPrecondition, "FailedPrecondition"),
-        (Self::Aborted, "Aborted"),
-        (Self::OutOfRange, "OutOfRange"),
-        (Self::Unimplemented, "Unimplemented"),
-        (Self::Internal, "Internal"),
-        (Self::Unavailable, "Unavailable"),
-        (Self::DataLoss, "DataLoss"),
-        (Self::Unauthenticated, "Unauthenticated"),
-    ];
-
-    /// The code for a number on the wire. `Unknown` for numbers outside the specification.
-    pub fn from_number(number: i32) -> Self {
-        usize::try_from(number)
-            .ok()
-            .and_then(|index| Self::ALL.get(index))
-            .map_or(Self::Unknown, |(code, _)| *code)
-    }
-
-    /// The name, as Go clients print it.
-    pub fn name(self) -> &'static str {
-        Self::ALL[self as usize].1
-    }
-
-    /// The code with that name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        let found = Self::ALL.iter().find(|(_, known)| *known == name);
-        found.map(|(code, _)| *code)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn codes_have_the_numbers_of_the_specification() {
-        for (number, (code, name)) in Code::ALL.into_iter().enumerate() {
-            assert_eq!(code as usize, number);
-            assert_eq!(Code::from_number(number as i32), code);
-            assert_eq!(Code::from_name(name), Some(code));
-        }
-        assert_eq!(Code::from_number(17), Code::Unknown);
-        assert_eq!(Code::from_number(-1), Code::Unknown);
     }
 }

@@ -637,7 +637,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             duration: Duration::ZERO,
         };
         let denied = Outcome::Denied {
-            code: crate::Code::PermissionDenied,
+            code: "PermissionDenied",
             reason: "no",
         };
         let keys = Keys::none();

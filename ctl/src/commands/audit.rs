@@ -24,8 +24,6 @@ use crate::{
 
 /// Maximum size of a public key file; far more than one cluster needs.
 const MAX_KEY_FILE_BYTES: u64 = 64 * 1024;
-/// Number of digits in the suffix of a rotated file.
-const ROTATED_DIGITS: usize = 20;
 
 pub(super) fn run(command: &AuditCommand, style: Style) -> Result<(), Failure> {
     match command {
@@ -188,15 +186,7 @@ fn logs_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The current file for a rotated file; `None` if the name is not that of a rotated file.
 fn current_file_of(path: &Path) -> Option<PathBuf> {
-    let (base, rest) = path.file_name()?.to_str()?.rsplit_once('.')?;
-    // After damage, two files can have the same number. The second one then has an additional
-    // suffix `-<n>`.
-    let (number, second) = rest.split_once('-').unwrap_or((rest, "00"));
-    let is_number = |text: &str, digits: usize| {
-        text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit())
-    };
-    let is_rotated = is_number(number, ROTATED_DIGITS) && is_number(second, 2);
-    (is_rotated && !base.is_empty()).then(|| path.with_file_name(base))
+    read::is_rotated(path).then(|| path.with_extension(""))
 }
 
 /// Removes a leading `./`, so that each file has one name.

@@ -2,13 +2,13 @@
 
 use super::connection::Connection;
 use holdfast_api::grpc::status::is_denial;
-use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
+use holdfast_audit::{AuthMethod, End, Outcome, Subject};
 use holdfast_auth::KeyRange;
 use holdfast_login::{AuthenticatedBy, Identified};
 use holdfast_node::audit::{AuditEntry, AuditPlanCache, short_name};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
-use holdfast_proto::Rpc;
+use holdfast_proto::{CODES, Rpc};
 use holdfast_state::Tenant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -109,7 +109,10 @@ impl<'a> CallAudit<'a> {
         let outcome = match error {
             None => Outcome::Ok,
             Some(status) => {
-                let (code, reason) = (Code::from_number(status.code() as i32), status.message());
+                let (code, reason) = (
+                    CODES[status.code() as usize % CODES.len()],
+                    status.message(),
+                );
                 if is_denial(status) {
                     Outcome::Denied { code, reason }
                 } else {

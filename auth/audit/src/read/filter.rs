@@ -7,7 +7,7 @@ use super::{
     key_filter::KeyFilter,
     owner::Owner,
 };
-use crate::{Code, record::OutcomeClass, rules::Pattern};
+use crate::{record::OutcomeClass, rules::Pattern};
 
 /// Conditions that a request must meet; all given ones must match. An empty filter matches every
 /// request.
@@ -71,7 +71,7 @@ impl Filter {
             && match self.outcome {
                 None => true,
                 Some(OutcomeFilter::Class(class)) => entry.class.as_deref() == Some(class.name()),
-                Some(OutcomeFilter::Code(code)) => entry.outcome.as_deref() == Some(code.name()),
+                Some(OutcomeFilter::Code(code)) => entry.outcome.as_deref() == Some(code),
             }
             && self.certificate.as_ref().is_none_or(has_serial)
             && self.overlaps(&entry.time, &entry.time)
@@ -104,21 +104,22 @@ impl From<&str> for NamePattern {
 pub enum OutcomeFilter {
     /// `ok`, `denied`, `failed`.
     Class(OutcomeClass),
-    /// A status code, such as `PermissionDenied`.
-    Code(Code),
+    /// The name of a status code, such as `PermissionDenied`.
+    Code(&'static str),
 }
 
-impl FromStr for OutcomeFilter {
-    type Err = FilterError;
-
-    fn from_str(text: &str) -> Result<Self, FilterError> {
+impl OutcomeFilter {
+    /// Reads the name of a class, or one of the names in `codes`.
+    ///
+    /// # Errors
+    /// The text is neither.
+    pub fn parse(text: &str, codes: &[&'static str]) -> Result<Self, FilterError> {
         let classes = [OutcomeClass::Ok, OutcomeClass::Denied, OutcomeClass::Failed];
         if let Some(class) = classes.into_iter().find(|class| class.name() == text) {
             return Ok(Self::Class(class));
         }
-        Code::from_name(text)
-            .map(Self::Code)
-            .ok_or(FilterError::Outcome)
+        let code = codes.iter().copied().find(|code| *code == text);
+        code.map(Self::Code).ok_or(FilterError::Outcome)
     }
 }
 

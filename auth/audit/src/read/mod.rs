@@ -17,7 +17,7 @@ use std::{
 
 use crate::sink::names;
 
-pub use crate::chain::{Position, PositionError};
+pub use crate::sink::names::is_rotated;
 pub use coverage::{Coverage, Gap, GapCause};
 pub use entry::{Entry, Text};
 pub use filter::{Filter, FilterError, NamePattern, OutcomeFilter, TimePrefix};

@@ -1,9 +1,7 @@
 //! Contents of records.
 
 use crate::{LONG_TIMEOUT, TestLog, alice, ok, rules};
-use holdfast_audit::{
-    Auditor, AuthMethod, Code, End, KeySpan, Keys, Outcome, Plan, Record, Subject,
-};
+use holdfast_audit::{Auditor, AuthMethod, End, KeySpan, Keys, Outcome, Plan, Record, Subject};
 use serde_json::Value;
 use std::time::{Duration, SystemTime};
 
@@ -69,7 +67,7 @@ fn hostile_names_and_keys_cannot_break_a_line() {
         let plan = auditor.plan(&subject, hostile);
         let keys = plan.keys([KeySpan::Point(hostile.as_bytes()), KeySpan::From(b"\xff\n")]);
         let outcome = Outcome::Denied {
-            code: Code::PermissionDenied,
+            code: "PermissionDenied",
             reason: hostile,
         };
         let record = Record {
@@ -102,11 +100,11 @@ fn rules_choose_by_outcome_and_keys() {
         - {outcome: failed, level: metadata}\n\
         - {level: none}\n";
     let denied = Outcome::Denied {
-        code: Code::InvalidArgument,
+        code: "InvalidArgument",
         reason: "etcdserver: user name is empty",
     };
     let failed = Outcome::Failed {
-        code: Code::Unavailable,
+        code: "Unavailable",
         reason: "no leader",
     };
     let lines = written(&log, text, |auditor| {
@@ -183,7 +181,7 @@ fn denials_of_strict_requests_are_not_folded() {
     let (put, keys) = (auditor.plan(&alice(), "KV/Put"), Keys::none());
     let denied = End {
         outcome: Outcome::Denied {
-            code: Code::PermissionDenied,
+            code: "PermissionDenied",
             reason: "etcdserver: permission denied",
         },
         ..ok()
@@ -256,14 +254,14 @@ fn no_request_makes_a_record_larger_than_56_kib() {
         action: None,
     };
     let outcome = Outcome::Denied {
-        code: Code::PermissionDenied,
+        code: "PermissionDenied",
         reason: &controls,
     };
     auditor
         .writer()
         .end(&plan, &record, &End { outcome, ..ok() });
     let outcome = Outcome::Failed {
-        code: Code::PermissionDenied,
+        code: "PermissionDenied",
         reason: &controls,
     };
     auditor

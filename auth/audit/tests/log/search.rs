@@ -2,8 +2,8 @@
 
 use crate::{LONG_TIMEOUT, TestLog, alice, ok, rules};
 use holdfast_audit::{
-    Auditor, Code, End, KeySpan, Outcome, Record, Subject,
-    read::{self, Filter, KeyFilter},
+    Auditor, End, KeySpan, Outcome, Record, Subject,
+    read::{self, Filter, KeyFilter, OutcomeFilter},
 };
 use std::time::SystemTime;
 
@@ -15,7 +15,7 @@ fn a_search_finds_the_requests_that_match_each_condition() {
     let (auditor, _) = Auditor::start(config).unwrap();
     let writer = auditor.writer();
     let denied = Outcome::Denied {
-        code: Code::PermissionDenied,
+        code: "PermissionDenied",
         reason: "no",
     };
     let anonymous = Subject {
@@ -69,16 +69,17 @@ fn a_search_finds_the_requests_that_match_each_condition() {
     assert_eq!(by(|filter, name| filter.principal = name, ""), [2]);
     assert_eq!(by(|filter, name| filter.rpc = name, "KV/*"), [0, 1, 2]);
     assert_eq!(by(|filter, name| filter.tenant = name, "other"), [1]);
+    let parse_outcome = |text: &str| OutcomeFilter::parse(text, &["OK", "PermissionDenied"]);
     let outcome = |text: &str| {
         found(Filter {
-            outcome: Some(text.parse().unwrap()),
+            outcome: Some(parse_outcome(text).unwrap()),
             ..Filter::default()
         })
     };
     assert_eq!(outcome("denied"), [2, 3]);
     assert_eq!(outcome("PermissionDenied"), [2, 3]);
     assert_eq!(outcome("ok"), [0, 1]);
-    assert!("perhaps".parse::<read::OutcomeFilter>().is_err());
+    assert_eq!(parse_outcome("perhaps"), Err(read::FilterError::Outcome));
     let prefix = |text: &str| {
         found(Filter {
             keys: Some(KeyFilter::Prefix(text.into())),

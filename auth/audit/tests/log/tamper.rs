@@ -3,8 +3,8 @@
 use crate::{TestLog, offsets};
 use aws_lc_rs::digest;
 use holdfast_audit::{
-    NodeKey,
-    read::{self, Position, Report, VerifyOptions},
+    NodeKey, Position,
+    read::{self, Report, VerifyOptions},
 };
 use std::{fs, path::Path};
 

@@ -1,10 +1,12 @@
 //! Audit records of clients that are refused before their first request.
 
 use super::event::record;
-use holdfast_audit::{Auditor, AuthMethod, Code, Outcome, Subject, Writer};
+use holdfast_audit::{Auditor, AuthMethod, Outcome, Subject, Writer};
 use holdfast_certs::CertificateIdentity;
+use holdfast_proto::CODES;
 use holdfast_state::DEFAULT_TENANT;
 use std::net::SocketAddr;
+use tonic::Code;
 
 /// RPC name of these records in audit rules.
 pub(super) const CONNECT: &str = "Client/Connect";
@@ -36,7 +38,7 @@ pub fn record_refused_client(
         name.map_or("", String::as_str)
     );
     let outcome = Outcome::Denied {
-        code: Code::PermissionDenied,
+        code: CODES[Code::PermissionDenied as usize],
         reason,
     };
     record((auditor, writer), &subject, CONNECT, &object, outcome);

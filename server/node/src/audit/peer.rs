@@ -2,11 +2,13 @@
 //! members that another member forwarded. Also tenants that have left or arrived.
 
 use super::event;
-use holdfast_audit::{Auditor, AuthMethod, Code, Outcome, Subject, Writer};
+use holdfast_audit::{Auditor, AuthMethod, Outcome, Subject, Writer};
 use holdfast_auth::Caller;
 use holdfast_peer::RefusedPeer;
+use holdfast_proto::CODES;
 use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::net::SocketAddr;
+use tonic::Code;
 
 /// RPC names of these records in audit rules.
 pub(super) const PEER_RPCS: [&str; 4] = [INTRODUCE, FORWARD, MOVE, REPAIR];
@@ -45,11 +47,11 @@ impl PeerAudit {
         let reason = refused.reason;
         let outcome = match refused.is_denied {
             true => Outcome::Denied {
-                code: Code::PermissionDenied,
+                code: CODES[Code::PermissionDenied as usize],
                 reason,
             },
             false => Outcome::Failed {
-                code: Code::Unavailable,
+                code: CODES[Code::Unavailable as usize],
                 reason,
             },
         };

@@ -7,11 +7,12 @@ use super::audit_changes::{may_have_changed, requests_change};
 use crate::Node;
 use crate::admission::detached::start_when_granted;
 use holdfast_audit::read::{
-    Cursor, Entry, Filter, FilterError, Gap, GapCause, KeyFilter, Owner, ReadError, TimePrefix,
+    Cursor, Entry, Filter, FilterError, Gap, GapCause, KeyFilter, OutcomeFilter, Owner, ReadError,
+    TimePrefix,
 };
 use holdfast_audit::{Auditor, FileConfig, SinkConfig, SinkStats, removals, time_text};
 use holdfast_config::AuditSink;
-use holdfast_proto::peer as pb;
+use holdfast_proto::{CODES, peer as pb};
 use holdfast_runtime::shares::{Account, Charge, Resource};
 use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::path::PathBuf;
@@ -193,7 +194,7 @@ fn tenant_filter(owner: Option<Owner>, request: &pb::AuditRequest) -> Result<Fil
         owner,
         outcome: match request.outcome.as_str() {
             "" => None,
-            text => Some(text.parse()?),
+            text => Some(OutcomeFilter::parse(text, &CODES)?),
         },
         since: time(&request.since)?,
         until: time(&request.until)?,

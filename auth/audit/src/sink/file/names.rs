@@ -90,7 +90,7 @@ pub(crate) fn all(current: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Whether a path has the form of a rotated file's name, for any log.
-pub(crate) fn is_rotated(path: &Path) -> bool {
+pub fn is_rotated(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     let mut parts = name.rsplitn(2, |byte| *byte == b'.');
     parts.next().is_some_and(is_rotation_suffix) && parts.next().is_some()
