@@ -12,6 +12,11 @@ const USE_ISSUER_WITH_KEYS: &str = "give the tenant an issuer with `keys` in its
 
 /// The name of each removed flag, and what to do instead.
 const REMOVED: &[(&str, &str)] = &[
+    (
+        "audit-hash-key-file",
+        "give --audit-rules-file with rules of `level: metadata`, whose records have no names of \
+         keys. The built-in rules would record the names in plain",
+    ),
     ("auth-jwks-file", USE_ISSUER_WITH_KEYS),
     ("auth-jwt-audience", USE_ISSUER_WITH_KEYS),
     ("auth-jwt-issuer", USE_ISSUER_WITH_KEYS),
