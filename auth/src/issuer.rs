@@ -31,9 +31,9 @@ pub struct Issuer {
     pub groups: Bindings,
     /// Its public keys. Without them, each member fetches the keys.
     pub keys: Option<IssuerKeys>,
-    /// Whether the issuer's tokens are refused from clients that selected the tenant only by its
-    /// name, not by its UID. A name can be given to another tenant, which would then receive those
-    /// clients. False only for issuers that were last changed at format level 1.
+    /// False only for an issuer that was last changed at format level 1, when its clients could
+    /// select the tenant by name alone. A log may begin with such an issuer, but a member refuses to
+    /// serve a state that has one.
     pub requires_uid: bool,
 }
 

@@ -43,8 +43,8 @@ record_kinds! {
     Queued = b'b',
     /// The log index of the last command by which an administrator changed users or roles.
     AccessChanged = b'w',
-    /// This member's copy of the tenant is in quarantine, with the cause. It is not replicated, and
-    /// needs level 2. An empty value means that the copy lacks rows or commands.
+    /// This member's copy of the tenant is in quarantine, with the cause. It is not replicated. An
+    /// empty value means that the copy lacks rows or commands.
     Quarantine = b'e',
 }
 

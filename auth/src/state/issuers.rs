@@ -48,9 +48,9 @@ impl AuthState {
     }
 
     /// Whether `issuer` may be stored under `name` without [`Issuer::requires_uid`]. That is only
-    /// permitted if the stored issuer lacks the requirement too, and nothing else changes. The
-    /// exemption keeps the issuers of 0.1.0 working.
-    pub fn is_exempt_from_uid(&self, name: &str, issuer: &Issuer) -> bool {
+    /// permitted if the stored issuer lacks the requirement too, and nothing else changes. A replay
+    /// of an old rollback needs this to reach the same state as the other members.
+    pub(super) fn is_exempt_from_uid(&self, name: &str, issuer: &Issuer) -> bool {
         self.issuers.get(name).is_some_and(|(_, old)| {
             !old.requires_uid
                 && old.verifies_like(issuer)

@@ -33,7 +33,6 @@ const REFUSED: u8 = 3;
 const ASK_COMMITTED: u8 = 4;
 const COMMITTED: u8 = 5;
 const CONDITION: u8 = 6;
-/// 0.1.0 logs and drops this kind. The sender then asks another member.
 const STATE_REQUEST: u8 = 7;
 const STATE_OFFER: u8 = 8;
 

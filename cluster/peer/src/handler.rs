@@ -296,8 +296,6 @@ pub struct Description {
     pub release: String,
     /// Its data directory refuses programs below this format level; 0 is unknown.
     pub directory_level: u32,
-    /// Whether the catalog of its store is on fjall.
-    pub has_converted_catalog: bool,
 }
 
 /// A member in a [`Description`].
@@ -446,7 +444,7 @@ impl Description {
             was_removed: self.was_removed,
             release: self.release.clone(),
             directory_level: self.directory_level,
-            has_converted_catalog: self.has_converted_catalog,
+            has_converted_catalog: true,
             members: self
                 .members
                 .iter()
@@ -498,7 +496,6 @@ impl Description {
             was_removed: wire.was_removed,
             release: wire.release,
             directory_level: wire.directory_level,
-            has_converted_catalog: wire.has_converted_catalog,
             members,
         })
     }

@@ -3,7 +3,6 @@
 pub(crate) mod auto_compaction;
 pub(crate) mod backlogs;
 pub(crate) mod backup_keys;
-pub(crate) mod catalog_conversion;
 pub(crate) mod compaction;
 pub(crate) mod continuous_backup;
 pub(crate) mod idle_tenants;

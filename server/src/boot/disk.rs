@@ -130,15 +130,14 @@ impl LockedDirectory {
         Ok(log)
     }
 
-    pub(super) fn store_options(&self, config: &Config) -> Result<StoreOptions, BootError> {
-        Ok(StoreOptions {
-            level: self.data_dir.level()?,
+    pub(super) fn store_options(&self, config: &Config) -> StoreOptions {
+        StoreOptions {
             cache_bytes: config.value_cache_bytes,
             grown_cache_bytes: config.value_cache_max_bytes,
             refuses_damaged_segments: false,
             keyring: self.keyring.clone(),
             ..StoreOptions::default()
-        })
+        }
     }
 
     /// Opens the store. For `has_whole_log`, see [`LockedDirectory::set_aside_if_repairable`].
@@ -153,7 +152,7 @@ impl LockedDirectory {
             // With the whole log, refuse a store with damaged segments: replaying the log rebuilds
             // it, even without another member.
             refuses_damaged_segments: has_whole_log && config.auto_repair,
-            ..self.store_options(config)?
+            ..self.store_options(config)
         };
         let store_dir = self.data_dir.store_dir();
         let (store, opened) = Store::open(&store_dir, options)?;

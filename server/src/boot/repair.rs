@@ -63,7 +63,7 @@ impl LockedDirectory {
             }
             opened => return Ok((opened?, false)),
         };
-        let opened = Store::open(&self.data_dir.store_dir(), self.store_options(config)?);
+        let opened = Store::open(&self.data_dir.store_dir(), self.store_options(config));
         // Do not cut after a snapshot that the log has not recorded: it may contradict the log's
         // later entries.
         if let Ok((_, opened)) = opened

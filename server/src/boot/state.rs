@@ -6,7 +6,7 @@ use holdfast_config::{Config, InitialMember, ListenUrl, Profile};
 use holdfast_consensus::CoreError;
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::state::clock::Clock;
-use holdfast_state::{Machine, MachineOptions, Member};
+use holdfast_state::{Machine, MachineOptions, Member, RestoreError};
 use holdfast_storage::backend::{Opened, Store};
 use holdfast_storage::datadir;
 use holdfast_storage::disk::RealDisk;
@@ -59,6 +59,10 @@ impl LockedDirectory {
             store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
+        machine
+            .tenants()
+            .check_issuers()
+            .map_err(RestoreError::Level)?;
         machine.quarantine_by_name(config.quarantine_tenants.clone());
         self.check_store_fits_log(config, log, &machine, opened)?;
         if opened.applied == RESTORED_POSITION && log.last_index() == 0 {

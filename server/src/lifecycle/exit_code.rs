@@ -83,7 +83,7 @@ fn of_boot(error: &BootError) -> ServerExit {
         | BootError::Force(_)
         | BootError::Profile { .. }
         | BootError::Restore(RestoreError::Founding(_) | RestoreError::Level(_))
-        | BootError::Store(OpenError::NewerFormat { .. })
+        | BootError::Store(OpenError::NewerFormat { .. } | OpenError::OlderFormat { .. })
         | BootError::Tokens(TokensError::Flag(_))
         | BootError::Traces(ExporterError::Address(_)) => Settings,
         BootError::Identity(IdentityError::Damaged { .. })
@@ -203,7 +203,7 @@ fn of_core(error: &CoreError) -> ServerExit {
 
 fn of_publication(error: &PublishError) -> ServerExit {
     match error {
-        PublishError::Removed => Settings,
+        PublishError::Removed | PublishError::Level(_) => Settings,
         PublishError::Wiped => Wiped,
     }
 }

@@ -285,7 +285,6 @@ fn start_tasks(
 ) -> Result<(), AnyError> {
     let timeout = holdfast_node::request_timeout(&node.config);
     tokio::spawn(node.raft.mailbox.clone().serve(timeout));
-    tokio::spawn(crate::background::catalog_conversion::run(node.clone()));
     tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
     if let Some(encryption) = &node.encryption {
         tokio::spawn(encryption.clone().probe_periodically());
@@ -337,7 +336,7 @@ async fn serve_clients(
         }
     }
     let start_up = async {
-        get_ready(node, supervisor.data_dir).await?;
+        get_ready(node).await?;
         announce_ready(node, &endpoints);
         supervisor.notifier.report_ready();
         if let Some(banner) = banner {

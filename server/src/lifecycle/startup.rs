@@ -3,13 +3,11 @@
 
 use super::notify::Notifier;
 use super::{initial_setup, sandbox};
-use crate::background::catalog_conversion::convert_new_member;
 use crate::background::store_repair::wait_for_peers_file;
 use crate::boot::keyring::KeyringKey;
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, awaits_promotion, not_ready_reason};
-use holdfast_storage::datadir::DataDir;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -56,13 +54,7 @@ pub(super) fn wait_for_root_key(
 
 /// Waits until this member belongs to a working cluster, and has applied all entries that were
 /// committed when it started. Only then may clients read.
-pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<(), AnyError> {
-    let has_started_before = node
-        .state
-        .tenants
-        .members()
-        .iter()
-        .any(|member| member.id == node.identity.member && member.has_published());
+pub(crate) async fn get_ready(node: &Arc<Node>) -> Result<(), AnyError> {
     node.update_peers(&node.state.tenants.members());
     tokio::select! {
         published = cluster::publish(node) => published?,
@@ -119,9 +111,6 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
                 "--quarantine-tenants names a tenant that does not exist"
             );
         }
-    }
-    if !has_started_before {
-        convert_new_member(node, data_dir).await;
     }
     node.lifecycle.set_ready();
     Ok(())

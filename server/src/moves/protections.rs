@@ -10,7 +10,6 @@ use holdfast_node::Node;
 use holdfast_proto::fleet::Protections;
 use holdfast_replica::moves::Departure;
 use holdfast_state::{Tenant, TenantLimit};
-use holdfast_storage::level::SECOND_LEVEL;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 
@@ -70,10 +69,7 @@ pub(crate) fn departure(node: &Node, listener: Option<&ListenerTls>, tenant: &Te
     let (mut protections, mut revocations) = (protections(node, listener), Vec::new());
     if let Some(listener) = listener.filter(|_| !protections.other_crls.is_empty()) {
         let (tenants, auth) = (&node.state.tenants, tenant.auth_copy());
-        let free_entries = match tenants.members().level() >= SECOND_LEVEL {
-            true => bounds::REVOKED_CERTIFICATES.saturating_sub(auth.revocations().len()),
-            false => 0,
-        };
+        let free_entries = bounds::REVOKED_CERTIFICATES.saturating_sub(auth.revocations().len());
         let records = Vec::from_iter(
             tenants
                 .registry()

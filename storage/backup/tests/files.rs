@@ -1,6 +1,7 @@
 //! Files that etcd and Holdfast wrote, and files with unusual histories.
 //!
-//! `files/etcd-*.snap` were saved from those releases of etcd.
+//! `files/etcd-*.snap` were saved from those releases of etcd, `files/holdfast.snap` from Holdfast
+//! 0.2.0, and `files/level-1.snap` at format level 1.
 
 #![expect(
     clippy::unwrap_used,
@@ -12,7 +13,7 @@ use holdfast_backup::file::bolt::FileWriter;
 use holdfast_backup::file::wal::{WalCheck, WalError};
 use holdfast_backup::file::{Backup, BackupError, Format, HashCheck, Progress};
 use holdfast_proto::{authpb, mvccpb::KeyValue};
-use holdfast_storage::Row;
+use holdfast_storage::{Row, level::LevelError};
 use prost::Message;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
@@ -115,6 +116,19 @@ fn a_snapshot_of_holdfast_is_read() {
         records.auth.user("alice").unwrap().limits,
         UserLimits::default()
     );
+}
+
+#[test]
+fn a_snapshot_of_level_1_is_refused() {
+    let opened = Backup::open(
+        &path("level-1.snap"),
+        HashCheck::Required,
+        &Progress::default(),
+    );
+    assert!(matches!(
+        opened,
+        Err(BackupError::Level(LevelError::OldBackup))
+    ));
 }
 
 #[test]

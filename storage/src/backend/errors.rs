@@ -35,6 +35,12 @@ pub enum OpenError {
         /// The newest format this program knows.
         supported: u32,
     },
+    /// The catalog has the format of level 1. This is not damage, and nothing was changed.
+    #[error("{} has the format of Holdfast 0.1.0, and was not changed. Run all members with Holdfast 0.2.0 until this one logs that it has converted the store's catalog", path.display())]
+    OlderFormat {
+        /// The catalog's directory.
+        path: PathBuf,
+    },
     /// The keyring does not match the store. This is not damage, so the store is not moved aside.
     #[error("store {}: {reason}; put back this member's own keyring files, or replace the member", path.display())]
     Key {
@@ -68,6 +74,7 @@ impl OpenError {
         | OpenError::Locked { path }
         | OpenError::Key { path, .. }
         | OpenError::NewerFormat { path, .. }
+        | OpenError::OlderFormat { path }
         | OpenError::Damaged { path, .. }) = &mut self;
         *path = real_path(path);
         self
@@ -199,16 +206,4 @@ pub enum PersistError {
         /// The limit.
         max: usize,
     },
-}
-
-/// Why the catalog was not converted to fjall.
-#[derive(Debug, thiserror::Error)]
-pub enum ConversionError {
-    /// The disk has no room for a copy, or the copy could not be verified. The old catalog stays in
-    /// use, and a later call can succeed.
-    #[error("cannot convert the store's catalog: {0}")]
-    Postponed(io::Error),
-    /// The store could not be written.
-    #[error(transparent)]
-    Persist(#[from] PersistError),
 }

@@ -18,7 +18,6 @@
 mod anchor;
 mod batch;
 mod cache;
-mod conversion;
 mod engine;
 mod errors;
 mod external;
@@ -37,7 +36,7 @@ mod staged;
 mod tests;
 
 pub use batch::Batch;
-pub use errors::{ConversionError, Damage, OpenError, PersistError, ReadError};
+pub use errors::{Damage, OpenError, PersistError, ReadError};
 pub use external::{ExternalEngine, ExternalRows, ExternalSnapshot, ExternalStorage};
 pub(crate) use files::segment_owner;
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
@@ -84,9 +83,6 @@ pub struct StoreOptions {
     /// Whether a segment that the start finds damaged is an error. Otherwise it is left to
     /// [`Store::damage`]. Other damage is always an error, and nothing is changed.
     pub refuses_damaged_segments: bool,
-    /// The format level of the data directory. It decides the format of a store that is created. An
-    /// existing one keeps its format until [`Store::convert_catalog`].
-    pub level: u32,
     /// Encrypts the files. A store opens only with the keyring that it was created with. It removes
     /// the keys of erased tenants, so two stores must not share a keyring.
     pub keyring: Option<Arc<Keyring>>,
@@ -101,7 +97,6 @@ impl Default for StoreOptions {
             max_batch_bytes: 8 << 20,
             reserve_bytes: None,
             refuses_damaged_segments: true,
-            level: crate::level::FIRST_LEVEL,
             keyring: None,
         }
     }

@@ -9,7 +9,6 @@ use super::{
     staged::StagedSnapshot,
 };
 use crate::disk::is_disk_full;
-use crate::level::SECOND_LEVEL;
 use crate::snapshot::{InstallError, Installer, SnapshotInfo};
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
@@ -148,12 +147,7 @@ impl Store {
     /// # Errors
     /// [`InstallError::Open`] if there is no room for it.
     pub fn incoming(&self, expected_cluster: Option<u64>) -> Result<Installer, InstallError> {
-        let mut options = self.options.clone();
-        if !self.has_old_catalog() {
-            // The directory's level may have risen since the start.
-            options.level = options.level.max(SECOND_LEVEL);
-        }
-        let generation = IncomingGeneration::begin(&self.generation_storage, &options)?;
+        let generation = IncomingGeneration::begin(&self.generation_storage, &self.options)?;
         Ok(Installer::begin(generation, expected_cluster))
     }
 

@@ -73,15 +73,11 @@ pub enum DataDirError {
         /// The newest format this program knows.
         supported: u32,
     },
-    /// The directory was written by a build from before the first release.
-    #[error("data directory {} has format {found}, this program reads formats from {supported} on; it was not changed. Start the program that wrote it, and run `holdfastctl snapshot save`. Then use this release's `holdfastctl snapshot restore` with a new directory. Tenants that `snapshot status` does not list need snapshots of their own", path.display())]
+    /// The directory has a format level that this program no longer reads.
+    #[error("data directory {} has format level 1, which this program does not read; it was not changed. Run all members with Holdfast 0.2.0 first, and then `holdfastctl upgrade finalize`. If this is a new member that has never been ready, delete the directory instead", path.display())]
     OlderFormat {
         /// The directory.
         path: PathBuf,
-        /// The format found.
-        found: u32,
-        /// The oldest format this program knows.
-        supported: u32,
     },
     /// The format file is damaged.
     #[error("data directory: {} is damaged; restore it or use another directory", path.display())]

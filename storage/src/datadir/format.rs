@@ -5,25 +5,17 @@
 
 use super::errors::{DataDirError, io_error};
 use super::{DataDir, write_atomic};
-use crate::level::{FIRST_LEVEL, newest_level};
+use crate::level::{OLDEST_LEVEL, newest_level};
 use std::path::Path;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_WORD: &str = "holdfast-data";
-/// Builds before the first release used the versions up to this one. Level 1 has the next.
-const UNRELEASED_VERSIONS: u32 = 3;
+/// The version in the file is the format level plus this.
+const VERSION_OFFSET: u32 = 3;
 /// Has a time in Unix seconds. Releases that do not know this file ignore it.
 const UPGRADE_FILE: &str = "upgrade-started";
 
 impl DataDir {
-    /// The format level that the files in this directory may have.
-    ///
-    /// # Errors
-    /// The file cannot be read.
-    pub fn level(&self) -> Result<u32, DataDirError> {
-        Ok(read_level(&self.root)?.unwrap_or(FIRST_LEVEL))
-    }
-
     /// Durably closes the directory to programs that do not know `level`. It never lowers the
     /// level.
     ///
@@ -57,7 +49,7 @@ impl DataDir {
 }
 
 pub(super) fn write_level(root: &Path, level: u32) -> Result<(), DataDirError> {
-    let version = UNRELEASED_VERSIONS.saturating_add(level);
+    let version = VERSION_OFFSET.saturating_add(level);
     write_atomic(
         root,
         FORMAT_FILE,
@@ -76,19 +68,17 @@ pub(super) fn read_level(root: &Path) -> Result<Option<u32>, DataDirError> {
     let found = std::str::from_utf8(&text)
         .ok()
         .and_then(|t| t.trim_end().strip_prefix(FORMAT_WORD)?.trim().parse().ok());
-    let supported = UNRELEASED_VERSIONS + newest_level();
+    let supported = VERSION_OFFSET + newest_level();
     match found {
         None | Some(0) => Err(DataDirError::BadFormat { path }),
-        Some(found @ ..=UNRELEASED_VERSIONS) => Err(DataDirError::OlderFormat {
+        Some(found) if found < VERSION_OFFSET + OLDEST_LEVEL => Err(DataDirError::OlderFormat {
             path: root.to_owned(),
-            found,
-            supported: UNRELEASED_VERSIONS + 1,
         }),
         Some(found) if found > supported => Err(DataDirError::NewerFormat {
             path: root.to_owned(),
             found,
             supported,
         }),
-        Some(found) => Ok(Some(found - UNRELEASED_VERSIONS)),
+        Some(found) => Ok(Some(found - VERSION_OFFSET)),
     }
 }

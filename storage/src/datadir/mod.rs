@@ -27,7 +27,7 @@ pub use identity::{Identity, IdentityError, Profile};
 pub use peers_file::PeersFile;
 
 use crate::disk::{Disk, RealDisk};
-use crate::level::FIRST_LEVEL;
+use crate::level::OLDEST_LEVEL;
 use crate::log::is_log_file;
 use errors::io_error;
 use format::{FORMAT_FILE, read_level, write_level};
@@ -186,7 +186,7 @@ impl DataDir {
         if found.is_none() {
             checks::refuse_data_without_format(path)?;
             sync_parents(path)?;
-            write_level(path, FIRST_LEVEL)?;
+            write_level(path, OLDEST_LEVEL)?;
         }
         let log = match wal_dir {
             Some(dir) => {

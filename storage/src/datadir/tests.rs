@@ -187,11 +187,8 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
         error.contains("has format 9") && error.contains("up to 5"),
         "{error}"
     );
-    fs::write(&format, "holdfast-data 2\n").unwrap();
-    assert!(matches!(
-        open(&path),
-        Err(DataDirError::OlderFormat { found: 2, .. })
-    ));
+    fs::write(&format, "holdfast-data 4\n").unwrap();
+    assert!(matches!(open(&path), Err(DataDirError::OlderFormat { .. })));
     assert_eq!(mode(&path), 0o750, "a refused directory was touched");
     for bad in ["", "holdfast-data", "holdfast-data 0", "x 1"] {
         fs::write(&format, bad).unwrap();

@@ -12,7 +12,6 @@ const CLUSTER: u64 = 0xabcd;
 
 fn options() -> StoreOptions {
     StoreOptions {
-        level: crate::level::SECOND_LEVEL,
         reserve_bytes: Some(0),
         ..StoreOptions::default()
     }

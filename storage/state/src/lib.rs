@@ -107,4 +107,4 @@ pub use transfer::reset::ResetTenant;
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use transfer::steps::{RowHash, RowSteps, final_steps};
 pub use transfer::transfers::Transfers;
-pub use transfer::validator::{InvalidContents, Validator};
+pub use transfer::validator::{InvalidContents, Validator, issuers_without_uid};

@@ -2,13 +2,10 @@
 
 use crate::node::{Node, TENANTS};
 use crate::rollback::stage;
-use crate::tenants::{create, put};
+use crate::tenants::put;
 use holdfast_auth::KeyRange;
 use holdfast_state::request::DeleteRange;
-use holdfast_state::{
-    Command, ImportStep, Refusal, RollbackStep, TenantChange, TenantLimit, TenantLimits,
-    TenantUpdate,
-};
+use holdfast_state::{Command, ImportStep, Refusal, RollbackStep};
 use holdfast_storage::{Revision, TenantId};
 
 const ID: TenantId = TENANTS[1];
@@ -78,31 +75,4 @@ fn an_import_counts_each_key_once() {
     let node = Node::new();
     let admit = |limit| node.tenant(ID).reserve_key_bytes(&import, limit).map(drop);
     assert_eq!([4, 5].map(admit), [FULL, Ok(())]);
-}
-
-#[test]
-fn no_command_names_the_limit_before_the_finalization() {
-    let mut node = Node::new();
-    for (limit, expected) in [
-        (TenantLimit::Keys, Ok(())),
-        (TenantLimit::TotalKeyBytes, Err(Refusal::NotFinalized(2))),
-    ] {
-        let mut create = create("a");
-        if let Command::Tenant(TenantChange::Create { limits, .. }) = &mut create {
-            limits.insert(limit, 1);
-        }
-        let update = |set, reset| {
-            let name = "a".to_owned();
-            Command::Tenant(TenantChange::from(TenantUpdate {
-                name,
-                set,
-                reset,
-                ..TenantUpdate::default()
-            }))
-        };
-        let set = update([(limit, 1)].into(), Vec::new());
-        for command in [create, set, update(TenantLimits::new(), vec![limit])] {
-            assert_eq!(node.machine().tenants().check_readable(&command), expected);
-        }
-    }
 }

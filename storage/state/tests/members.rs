@@ -132,6 +132,21 @@ fn the_level_of_the_cluster_never_falls() {
     assert!(group.apply(&publish(2, 2)).is_err());
 }
 
+/// Members of 0.2.0 apply the same log, and go on with the same store.
+#[test]
+fn entries_of_level_1_are_applied_until_level_2_is_recorded() {
+    let mut group = Group::found(&[founder(1)]);
+    let is_recorded = |group: &mut Group| {
+        let store = group.machine().tenants().store();
+        !store.meta(b"v").unwrap().is_empty()
+    };
+    group.apply(&publish(1, 1)).unwrap();
+    assert!(group.members().has_old_level() && !is_recorded(&mut group));
+    let finalization = group.members().get(1).unwrap().publish_level(2);
+    group.apply(&finalization).unwrap();
+    assert!(!group.members().has_old_level() && is_recorded(&mut group));
+}
+
 #[test]
 fn a_store_of_a_higher_level_stops_the_start() {
     for (level, is_known) in [(newest_level(), true), (newest_level() + 1, false)] {

@@ -66,9 +66,9 @@ impl Side {
         self.group.apply_by(id, &Caller::Server, &command).map(drop)
     }
 
-    /// Applies a step twice, as after a retry, and restarts. `Adopt` cannot be repeated.
+    /// Applies a step twice, as after a retry, and restarts. `AdoptAll` cannot be repeated.
     fn import(&mut self, step: ImportStep) {
-        for _ in 0..if step == ImportStep::Adopt { 1 } else { 2 } {
+        for _ in 0..if step == ImportStep::AdoptAll { 1 } else { 2 } {
             self.internal(Command::Import(step.clone())).unwrap();
         }
         self.restart();

@@ -1,6 +1,6 @@
 //! Damage closes one tenant, whose commands wait for its repair.
 
-use crate::group::{Group, founder, publish};
+use crate::group::{Group, founder};
 use crate::tenants::{create_tenant, put};
 use holdfast_auth::{AuthChange, Caller};
 use holdfast_state::request::{Op, Put, Txn};
@@ -18,13 +18,9 @@ use std::sync::Arc;
 const A: TenantId = TenantId(2);
 const NOW: Millis = Millis(0);
 
-/// A member at a format level, whose tenant `a` has the key `old` on the disk.
-fn member(level: u32) -> Group {
-    let (mut group, mut published) = (Group::found(&[founder(1)]), publish(1, 1));
-    if let Command::MemberPublish { version, .. } = &mut published {
-        version.level = level;
-    }
-    group.apply(&published).unwrap();
+/// A member whose tenant `a` has the key `old` on the disk.
+fn member() -> Group {
+    let mut group = Group::found(&[founder(1)]);
     assert_eq!(create_tenant(&mut group, "a"), A);
     group.dispatch(A, &[put("old", 0)]);
     group.reopen();
@@ -118,8 +114,8 @@ impl Group {
 
 #[test]
 fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_passed() {
-    for (level, inline_cost) in [(1, u64::MAX), (2, u64::MAX), (2, 0)] {
-        let [mut own, mut good] = [level; 2].map(member);
+    for inline_cost in [u64::MAX, 0] {
+        let [mut own, mut good] = [(); 2].map(|()| member());
         own.flip();
         own.a().load_index().unwrap();
         own.machine().set_inline_cost_max(inline_cost);
@@ -152,7 +148,7 @@ fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_pass
 
 #[test]
 fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
-    let [mut own, mut good] = [2; 2].map(member);
+    let [mut own, mut good] = [(); 2].map(|()| member());
     own.dispatch(A, &[put("applied", 0)]);
     own.flip();
     own.dispatch(A, &[write_then_read()]);
@@ -183,7 +179,7 @@ fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
 
 #[test]
 fn entries_wait_for_a_repair_during_which_the_tenant_has_written_96_mib() {
-    let [mut own, good] = [2; 2].map(member);
+    let [mut own, good] = [(); 2].map(|()| member());
     own.a().quarantine.begin(QuarantineCause::Damaged, "test");
     let (repair, copy) = (own.begin(), own.copy_from(&good));
     let (mut large, mut entry) = ([put("large", 0)], Vec::new());
@@ -206,7 +202,7 @@ fn entries_wait_for_a_repair_during_which_the_tenant_has_written_96_mib() {
 
 #[test]
 fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy() {
-    let [mut own, mut receiver, mut good] = [2; 3].map(member);
+    let [mut own, mut receiver, mut good] = [(); 3].map(|()| member());
     own.machine().quarantine_by_name(vec!["a".to_owned()]);
     for group in [&mut own, &mut good] {
         group.dispatch(A, &[put("new", 0)]);
@@ -245,7 +241,7 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
 
 #[test]
 fn a_damaged_previous_value_is_an_error_for_a_watch_and_not_a_missing_one() {
-    let own = member(2);
+    let own = member();
     own.flip();
     assert!(matches!(
         own.tenants().before(A, b"old", 3),
@@ -255,7 +251,7 @@ fn a_damaged_previous_value_is_an_error_for_a_watch_and_not_a_missing_one() {
 
 #[test]
 fn an_administrators_command_waits_only_behind_a_change_of_the_quarantined_platform_users() {
-    let (mut own, mut entry) = (member(2), Vec::new());
+    let (mut own, mut entry) = (member(), Vec::new());
     crate::tenants::create("b").encode(TenantId::DEFAULT, &Caller::Anonymous, &mut entry);
     own.machine().quarantine_by_name(vec!["default".to_owned()]);
     own.dispatch(TenantId::DEFAULT, &[put("k", 0)]);
@@ -272,7 +268,7 @@ fn an_administrators_command_waits_only_behind_a_change_of_the_quarantined_platf
 
 #[test]
 fn a_thread_names_the_tenant_only_while_it_applies_its_command() {
-    let (mut own, mut entry, mut seen) = (member(2), Vec::new(), None);
+    let (mut own, mut entry, mut seen) = (member(), Vec::new(), None);
     put("k", 0).encode(A, &Caller::Server, &mut entry);
     let machine = own.machine();
     machine.set_inline_cost_max(0);
@@ -297,7 +293,7 @@ fn a_member_that_lags_can_supply_the_rows_or_the_state_before_the_waiting_comman
     let grant = Command::LeaseGrant { id: 7, ttl: 9 };
     let log = [grant, write_then_read(), put("leased", 7)].map(|command| [command]);
     for received in [0, 2] {
-        let [mut own, mut lagging, mut good] = [1; 3].map(member);
+        let [mut own, mut lagging, mut good] = [(); 3].map(|()| member());
         own.flip();
         for (group, count) in [(&mut own, 3), (&mut good, 3), (&mut lagging, received)] {
             log[..count]
@@ -312,7 +308,7 @@ fn a_member_that_lags_can_supply_the_rows_or_the_state_before_the_waiting_comman
 
 #[test]
 fn leases_do_not_expire_during_a_quarantine_and_restart_after_it() {
-    let mut own = member(2);
+    let mut own = member();
     own.machine().promote_leases(NOW, NOW);
     own.dispatch(A, &[Command::LeaseGrant { id: 7, ttl: 9 }]);
     own.a().quarantine.begin(QuarantineCause::Damaged, "test");

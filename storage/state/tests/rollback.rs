@@ -289,20 +289,6 @@ fn a_commit_finds_the_users_that_its_own_entry_has_staged() {
 }
 
 #[test]
-fn users_are_not_rolled_back_before_the_upgrade_is_finalized() {
-    let node = &mut Node::new();
-    let mut check = |step| {
-        node.machine()
-            .tenants()
-            .check_readable(&Command::Import(step))
-    };
-    assert_eq!(check(stage(1, 0, 0..1)), Ok(()));
-    for step in [stage_access(1, b"s"), commit_with_access(2, 2, 1)] {
-        assert_eq!(check(step), Err(Refusal::NotFinalized(2)));
-    }
-}
-
-#[test]
 fn a_reset_tenant_keeps_its_record_and_is_closed_until_a_rollback() {
     let node = &mut Node::new();
     let revoked = |serial: u32| Revocation {

@@ -109,9 +109,7 @@ impl Store {
 async fn a_store_that_needs_equal_parts_gets_a_large_backup_and_is_read_without_writes() {
     holdfast_only!();
     let (endpoint, bucket) = Bucket::start();
-    let mut store = Store::s3(&endpoint);
-    // 0.1.0 needs this to reach the upload.
-    store.variables.push(("AWS_ALLOW_HTTP", "true".into()));
+    let store = Store::s3(&endpoint);
     store.check_round_trip(VALUES, || true).await;
     assert_eq!(bucket.lock().unwrap().max_parts, 3);
     bucket.lock().unwrap().is_read_only = true;

@@ -307,11 +307,11 @@ fn a_directory_of_an_older_version_is_refused_untouched() {
     holdfast_only!();
     let mut server = Server::etcd();
     server.terminate();
-    fs::write(server.data_dir().join("FORMAT"), "holdfast-data 2\n").unwrap();
+    fs::write(server.data_dir().join("FORMAT"), "holdfast-data 4\n").unwrap();
     let before = contents(&server.data_dir());
     let exit = server.try_restart().expect_err("an older format");
     assert!(
-        exit.failed() && exit.logged("snapshot restore"),
+        exit.failed() && exit.logged("Holdfast 0.2.0 first"),
         "{exit:#?}"
     );
     assert_eq!(contents(&server.data_dir()), before);

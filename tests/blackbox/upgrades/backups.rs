@@ -93,15 +93,8 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
     let after = backups.of(&cluster).await;
     let verified = |restore: &str| New.run(&restore.replacen("restore", "verify", 1)).unwrap();
     assert!(verified(&after[1]).contains(&needed) && !verified(&before[1]).contains(&needed));
-    // 0.1.0 cannot name the release.
-    let is_first_release = Old.binary() != New.binary()
-        && Old
-            .run("--version")
-            .unwrap()
-            .contains("Holdfast Version: 0.1.0");
-    let refusal = if is_first_release { "release" } else { &needed };
     for command in &after {
-        assert_fails(restore(Old, command, &mut restored), refusal);
+        assert_fails(restore(Old, command, &mut restored), &needed);
         let output = restore(New, command, &mut restored).unwrap();
         assert!(output.contains(&needed), "{output}");
         Old.install(&mut restored);

@@ -24,7 +24,7 @@ use std::{
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// The change times of a file or folder, and of everything in it.
-fn change_times(path: &Path) -> BTreeMap<PathBuf, (i64, i64)> {
+pub(super) fn change_times(path: &Path) -> BTreeMap<PathBuf, (i64, i64)> {
     let found = path.metadata().unwrap();
     let mut all = BTreeMap::from([(path.to_owned(), (found.ctime(), found.ctime_nsec()))]);
     if found.is_dir() {
@@ -176,6 +176,8 @@ async fn a_new_cluster_has_the_newest_level_and_refuses_a_member_of_the_old_rele
         exit.logged("format level is below the cluster's"),
         "{exit:#?}"
     );
+    // The old release has created the directory at its own oldest level.
+    cluster.wipe(joiner);
     New.install(&mut cluster);
     cluster.restart(joiner);
     cluster.raw(joiner).role_add(NEW_ROLE).await.unwrap();

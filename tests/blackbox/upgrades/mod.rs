@@ -8,11 +8,9 @@
 
 #[cfg(feature = "all")]
 mod backups;
-#[cfg(feature = "all")]
-mod catalog;
 mod finalization;
 #[cfg(feature = "all")]
-mod health;
+mod level_1;
 #[cfg(feature = "all")]
 mod moves;
 #[cfg(feature = "all")]

@@ -9,7 +9,6 @@ use crate::world::World;
 use holdfast_state::{Command, QuarantineCause, Repair, RepairError, RepairedState};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::IncomingStore;
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::snapshot::SnapshotReader;
 
 /// A repair in progress.
@@ -76,7 +75,7 @@ impl World {
     fn damage_and_detect(&mut self, slot: usize, process: &mut Process, percent: u64) {
         let disk = self.nodes[slot].store.clone();
         let tenants = process.replica.tenants.clone();
-        let may_damage = !self.faults_ended && tenants.members().level() >= SECOND_LEVEL;
+        let may_damage = !self.faults_ended;
         for tenant in sorted(&tenants).into_iter().skip(1) {
             if may_damage && self.random.percent(percent) {
                 let is_done = disk.damage(tenants.store(), tenant.id, |_| self.random.percent(50));

@@ -1,8 +1,8 @@
 //! The fields of an issuer, in its record and in a batch: URL, audience and the two claims (u16
 //! length and text each), subjects and groups (u16 count, then name and roles each, ascending).
 //!
-//! From format level 2, two more texts precede these fields: an empty text as a marker (a URL is
-//! never empty), and the declared keys. This form also encodes that `requires_uid` is true.
+//! Two more texts precede these fields: an empty text as a marker (a URL is never empty), and the
+//! declared keys. Issuers of format level 1 lack both, which encodes that `requires_uid` is false.
 
 use super::{RecordError, decode_map, decode_role_names, encode_map, encode_role_names};
 use crate::{Issuer, token::IssuerKeys};

@@ -5,15 +5,15 @@
 use crate::moves::error::{MoveError, refused};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{Protections, TransferRequest, TransferResponse};
-use holdfast_storage::level::SECOND_LEVEL;
+use holdfast_storage::level::OLDEST_LEVEL;
 
 /// Refuses a side whose level this release does not support, and a target whose level is below the
 /// source's.
 pub fn check_levels(source: u32, target: u32) -> Result<(), MoveError> {
-    if source < SECOND_LEVEL {
+    if source < OLDEST_LEVEL {
         return Err(unsupported_level("source"));
     }
-    if target < SECOND_LEVEL {
+    if target < OLDEST_LEVEL {
         return Err(unsupported_level("target"));
     }
     if source <= target {

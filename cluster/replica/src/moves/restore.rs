@@ -186,7 +186,7 @@ impl SiteRestore<'_> {
         let mut records = tenant.other_records.clone();
         records.extend(tenant.records.encode(TenantId::DEFAULT));
         records.sort_unstable();
-        final_steps(&records, revision, tenant.level)
+        final_steps(&records, revision)
             .into_iter()
             .try_for_each(import)?;
         match run(Step::Open(offer))?.state() {

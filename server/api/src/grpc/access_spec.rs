@@ -207,8 +207,8 @@ fn issuer(
     Ok(issuer)
 }
 
-/// Converts a spec that is to be applied to `auth`. `admit` returns an issuer as it is to be
-/// stored, or the field at fault and the reason.
+/// Converts a spec that is to be applied to `auth`. `admit` checks an issuer, and returns the
+/// field at fault and the reason.
 ///
 /// # Errors
 /// The first invalid field, with its path in [`FIELD_HEADER`].
@@ -216,7 +216,7 @@ pub fn from_wire<E: Display>(
     wire: &pb::AccessSpec,
     auth: &AuthState,
     prune: bool,
-    admit: impl Fn(&pb::IssuerSpec, Issuer) -> Result<Issuer, (&'static str, E)>,
+    admit: impl Fn(&pb::IssuerSpec, &Issuer) -> Result<(), (&'static str, E)>,
 ) -> Result<AccessSpec, Status> {
     let roles = convert_named_list("roles", &wire.roles, |it| &it.name, role)?;
     // A role may be granted only if it exists after the apply: it is in the spec, is built in, or
@@ -256,8 +256,8 @@ pub fn from_wire<E: Display>(
             let fault = |field, reason: &dyn Display| {
                 in_field(invalid(format!("issuer {}: {reason}", wire.name)), field)
             };
-            let issuer = admit(wire, issuer(wire, existing_role)?)
-                .map_err(|(field, error)| fault(field, &error))?;
+            let issuer = issuer(wire, existing_role)?;
+            admit(wire, &issuer).map_err(|(field, error)| fault(field, &error))?;
             match urls.insert(issuer.url.clone()) {
                 true => Ok(Arc::new(issuer)),
                 false => Err(fault("url", &"another issuer has this URL")),
@@ -307,7 +307,7 @@ pub fn to_wire(spec: &AccessSpec) -> pb::AccessSpec {
         subjects: bindings(&issuer.subjects),
         groups: bindings(&issuer.groups),
         keys: issuer.keys_text().to_owned(),
-        require_uid: (!issuer.requires_uid).then_some(false),
+        require_uid: None,
     });
     pb::AccessSpec {
         roles: roles.collect(),

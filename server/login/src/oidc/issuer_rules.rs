@@ -8,15 +8,14 @@
 //! The rule: a token is accepted only if the client is tied to the tenant's UID, which never
 //! changes. It is tied by a certificate of the tenant, by the host name with the UID, or by an
 //! audience that contains the UID. This protects the victim only because the *hostile* tenant must
-//! obey it, so no request can turn [`Issuer::requires_uid`] off.
+//! obey it, so no request can turn the rule off.
 
 use super::discovery::{FetchError, discovery_url};
-use crate::tenant_identity::uid_host_name;
 use holdfast_auth::token::jwks::{self, JwksError};
 use holdfast_auth::{AuthState, Issuer, RevocationTarget};
 use holdfast_config::Config;
 use holdfast_state::{Tenant, TenantUid, Tenants};
-use holdfast_storage::{TenantId, level::SECOND_LEVEL};
+use holdfast_storage::TenantId;
 use std::sync::Arc;
 
 /// Why an issuer is refused, or its token on one connection.
@@ -39,7 +38,7 @@ pub enum IssuerError {
     SelectedByName,
     /// A request declares `require_uid` as false.
     #[error(
-        "a new or changed issuer requires the tenant's UID: move its clients to the host name that `holdfastctl tenant get` shows, then remove require-uid"
+        "each issuer requires the tenant's UID: move its clients to the host name that `holdfastctl tenant get` shows, then remove require-uid"
     )]
     UidRequired,
 }
@@ -110,7 +109,7 @@ impl TenantSelection {
     pub fn check(&self, issuer: &Issuer) -> Result<(), IssuerError> {
         if self.foreign_audiences.contains(&issuer.audience) {
             Err(IssuerError::ForeignAudience)
-        } else if self.is_by_name && issuer.requires_uid && !has_uid(&issuer.audience, self.uid) {
+        } else if self.is_by_name && !has_uid(&issuer.audience, self.uid) {
             Err(IssuerError::SelectedByName)
         } else {
             Ok(())
@@ -154,79 +153,42 @@ impl<'a> IssuerRules<'a> {
         }
     }
 
-    /// Checks an issuer that is to be applied to `auth`, and decides whether it requires the UID.
-    /// `declared` is what the request says about that.
+    /// Checks an issuer that is to be applied to `auth`. `requires_uid` is what the request declares.
     ///
     /// # Errors
     /// [`IssuerError`]
     pub fn admit(
         &self,
         auth: &AuthState,
-        name: &str,
-        mut issuer: Issuer,
-        declared: Option<bool>,
-    ) -> Result<Issuer, IssuerError> {
-        // Skip the checks for unchanged settings, so that bindings can still be changed after the
-        // platform has disallowed the issuer's origin.
-        let is_known = auth
-            .issuers()
-            .any(|(_, known)| known.verifies_like(&issuer));
-        if !is_known {
-            self.check(&issuer)?;
-        }
-        // Format level 1 cannot store `requires_uid`, so issuers are exempt there. But a new issuer
-        // whose clients could select the tenant by name is not: it gets the requirement, and so is
-        // refused until the upgrade is finalized.
-        let stays_at_first_level = self.tenants.members().level() < SECOND_LEVEL
-            && issuer.keys.is_none()
-            && (is_known || self.required_host_name(&issuer).is_none());
-        let is_exempt = stays_at_first_level || auth.is_exempt_from_uid(name, &issuer);
-        if declared == Some(false) && !is_exempt {
+        issuer: &Issuer,
+        requires_uid: Option<bool>,
+    ) -> Result<(), IssuerError> {
+        if requires_uid == Some(false) {
             return Err(IssuerError::UidRequired);
         }
-        issuer.requires_uid = declared.unwrap_or(!is_exempt);
-        Ok(issuer)
+        // Skip the checks for unchanged settings, so that bindings can still be changed after the
+        // platform has disallowed the issuer's origin.
+        let is_known = auth.issuers().any(|(_, known)| known.verifies_like(issuer));
+        if is_known { Ok(()) } else { self.check(issuer) }
     }
+}
 
-    /// The host name that ties the issuer's clients to the UID, unless they need none.
-    fn required_host_name(&self, issuer: &Issuer) -> Option<String> {
-        uid_host_name(self.config, self.uid).filter(|_| !has_uid(&issuer.audience, self.uid))
-    }
-
-    /// A warning for each issuer whose clients can be led into another tenant.
-    pub fn warnings(&self, auth: &AuthState) -> Vec<String> {
-        let exempt = auth.issuers().filter(|(_, issuer)| !issuer.requires_uid);
-        let warnings = exempt.filter_map(|(name, issuer)| {
-            let host = self.required_host_name(issuer)?;
-            Some(format!("Issuer {name} still accepts clients by the tenant's name, which can be given to another tenant: move them to {host} before you change the issuer"))
-        });
-        warnings.collect()
-    }
-
-    /// A warning for each issuer that loses or readmits clients by a change from `before` to
-    /// `after`.
-    pub fn warnings_of_change(&self, before: &AuthState, after: &AuthState) -> Vec<String> {
-        let was_exempt = |issuer: &Issuer| {
-            before
-                .issuers()
-                .any(|(_, old)| old.url == issuer.url && !old.requires_uid)
-        };
-        // An issuer that begins to require the UID loses the clients that connect by name.
-        let changed = after
+/// A warning for each issuer that readmits revoked subjects by a change from `before` to `after`. A
+/// revocation names a subject, and no longer matches if another claim supplies the names.
+pub fn readmission_warnings(before: &AuthState, after: &AuthState) -> Vec<String> {
+    let has_other_claim = |new: &Issuer| {
+        before
             .issuers()
-            .filter(|(_, issuer)| issuer.requires_uid && was_exempt(issuer));
-        let warnings = changed.filter_map(|(name, issuer)| {
-            let host = self.required_host_name(issuer)?;
-            Some(format!("With this change, clients of issuer {name} need the host name {host}, or a certificate of the tenant"))
-        });
-        // A revocation names a subject. If another claim now supplies the subjects' names, the
-        // revocation no longer matches.
-        let renamed = after.issuers().filter(|(_, new)| {
- let targets_issuer = |target: &RevocationTarget| matches!(target, RevocationTarget::Subject { issuer_url, .. } if **issuer_url == *new.url);
- before.issuers().any(|(_, old)| old.url == new.url && old.subject_claim != new.subject_claim)
-  && after.revocations().any(|entry| targets_issuer(&entry.target))
-});
-        let readmitted = renamed.map(|(name, _)| format!("With another subject claim, the revoked subjects of issuer {name} have other names: revoke those, too"));
-        warnings.chain(readmitted).collect()
-    }
+            .any(|(_, old)| old.url == new.url && old.subject_claim != new.subject_claim)
+    };
+    let has_revocations = |issuer: &Issuer| {
+        after.revocations().any(|entry| {
+            matches!(&entry.target, RevocationTarget::Subject { issuer_url, .. } if **issuer_url == *issuer.url)
+        })
+    };
+    after
+        .issuers()
+        .filter(|(_, issuer)| has_other_claim(issuer) && has_revocations(issuer))
+        .map(|(name, _)| format!("With another subject claim, the revoked subjects of issuer {name} have other names: revoke those, too"))
+        .collect()
 }

@@ -9,7 +9,7 @@ mod discovery;
 mod issuer_rules;
 
 pub use discovery::FetchError;
-pub use issuer_rules::{IssuerError, IssuerRules, TenantSelection};
+pub use issuer_rules::{IssuerError, IssuerRules, TenantSelection, readmission_warnings};
 
 use crate::key_in_use::KeyInUse;
 use discovery::{Fetcher, discovery_url};

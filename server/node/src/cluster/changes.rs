@@ -106,7 +106,6 @@ impl Node {
         command: &Command,
     ) -> Result<Arc<Membership>, ChangeError> {
         self.state.tenants.check_readable(command)?;
-        let caller = self.state.tenants.readable_caller(caller);
         let mut bytes = Vec::new();
         command.encode(self.state.default_tenant.id, caller, &mut bytes);
         let Some(change) = member_change(command) else {

@@ -433,7 +433,6 @@ impl PeerHandler for PeerRequestHandler {
             was_removed: false,
             release: crate::version::HOLDFAST.to_owned(),
             directory_level: node.cluster.directory_level.lock().level,
-            has_converted_catalog: !node.state.tenants.store().has_old_catalog(),
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::raft::propose::ProposeError;
 use holdfast_replica::{Publication, PublicationStatus};
 use holdfast_state::{MemberVersion, Refusal};
 use holdfast_storage::TenantId;
+use holdfast_storage::level::LevelError;
 use std::time::Duration;
 
 /// Why a member cannot publish its attributes.
@@ -18,6 +19,9 @@ pub enum PublishError {
         "this member ran on another data directory before, which was lost or replaced. Remove the member from the cluster, and add it again as a new one"
     )]
     Wiped,
+    /// The cluster's state needs the rules of an older release.
+    #[error(transparent)]
+    Level(#[from] LevelError),
 }
 
 /// Delay after a failed proposal.
@@ -39,28 +43,37 @@ fn publication(node: &Node) -> Publication {
     }
 }
 
+/// Checks that the applied state needs no rules of an older release.
+fn check_state(node: &Node) -> Result<(), LevelError> {
+    if node.state.tenants.members().has_old_level() {
+        return Err(LevelError::OldCluster);
+    }
+    node.state.tenants.check_issuers()
+}
+
 /// Publishes changed attributes. Waits for a leader without a timeout.
 pub async fn publish(node: &Node) -> Result<(), PublishError> {
     let mut has_caught_up = false;
     loop {
         let (publication, members) = (publication(node), node.state.tenants.members());
         let command = match publication.compare(&members) {
-            PublicationStatus::UpToDate => return Ok(()),
             PublicationStatus::Removed => return Err(PublishError::Removed),
             PublicationStatus::Wiped => return Err(PublishError::Wiped),
-            // Catch up before publishing a higher format level. Until the log is replayed, an old
-            // cluster can look like a new one, which starts at the newest level.
-            PublicationStatus::Differs(_)
-                if publication.version.level > members.level() && !has_caught_up =>
+            PublicationStatus::NotYetAdded => None,
+            // Until the log is replayed, a finalized cluster can look like one that is too old, and
+            // an upgraded one like a new one, which starts at the newest level.
+            _ if !has_caught_up
+                && (check_state(node).is_err() || publication.version.level > members.level()) =>
             {
                 has_caught_up = node.linearizable(&node.state.default_tenant).await.is_ok();
                 if has_caught_up {
+                    check_state(node)?;
                     continue;
                 }
                 None
             }
+            PublicationStatus::UpToDate => return Ok(()),
             PublicationStatus::Differs(command) => Some(command),
-            PublicationStatus::NotYetAdded => None,
         };
         if let Some(command) = command {
             match node.raft.propose(TenantId::DEFAULT, &command).await {

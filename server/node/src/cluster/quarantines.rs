@@ -10,7 +10,6 @@ use futures::future::join_all;
 use holdfast_config::Profile;
 use holdfast_state::{QuarantineCause, Tenant};
 use holdfast_storage::TenantId;
-use holdfast_storage::level::SECOND_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -65,11 +64,7 @@ impl Node {
     /// Puts a tenant whose hash differs in quarantine, to be repaired from a member of `majority`.
     /// Returns `false` if this member does not repair such a copy.
     pub(super) fn quarantine_diverged(&self, tenant: &Tenant, majority: Vec<u64>) -> bool {
-        // Only format level 2 stores quarantines. Below it, a restart would serve the wrong copy
-        // again.
-        let will_repair = self.config.auto_repair
-            && self.identity.profile == Profile::Strict
-            && self.state.tenants.members().level() >= SECOND_LEVEL;
+        let will_repair = self.config.auto_repair && self.identity.profile == Profile::Strict;
         if will_repair {
             self.cluster
                 .repair_sources

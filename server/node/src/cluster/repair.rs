@@ -9,7 +9,6 @@ use crate::Node;
 use holdfast_peer::{CallError, SnapshotPieces};
 use holdfast_state::{Machine, Repair, RepairError, RepairedState, Tenant};
 use holdfast_storage::TenantId;
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::snapshot::{InstallError, SnapshotReader};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -275,7 +274,6 @@ impl Node {
             .quarantine
             .report()
             .is_some_and(|report| report.waiting_bytes > bytes_max)
-            && self.state.tenants.members().level() >= SECOND_LEVEL
             && !self.peers_with_copy(tenant.id).is_empty()
             && let Some(repair) = self.with_machine(|machine| machine.begin_repair(tenant))
             && let Ok(keys) = repair.waiting_commands()

@@ -14,7 +14,7 @@ use holdfast_proto::admin::{MemberRelease, UpgradeStatusResponse};
 use holdfast_state::{Member, Tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::datadir::{DataDir, DataDirError};
-use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, first_release, newest_level};
+use holdfast_storage::level::{first_release, newest_level};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -91,25 +91,6 @@ impl Node {
         Ok(())
     }
 
-    /// Whether this member may convert its catalog to fjall: its data directory has level 2, and
-    /// all members with lower IDs report that they have converted. Members convert one by one, so
-    /// that a conversion that crashes stops only one of them.
-    pub async fn may_convert_catalog(&self) -> bool {
-        if self.cluster.directory_level.lock().level < SECOND_LEVEL {
-            return false;
-        }
-        let members = self.state.tenants.members();
-        let earlier = members
-            .iter()
-            .filter(|member| member.id < self.identity.member && member.has_published());
-        let responses =
-            join_all(earlier.map(|member| self.cluster.net.describe(member.id, MEMBER_TIMEOUT)))
-                .await;
-        responses
-            .into_iter()
-            .all(|response| response.is_ok_and(|peer| peer.has_converted_catalog))
-    }
-
     /// When this member first ran a release above the cluster's present level, in Unix seconds.
     pub fn upgrade_started_at(&self) -> Option<u64> {
         self.cluster.directory_level.lock().upgrade_started_at
@@ -161,7 +142,7 @@ impl Node {
                 Ok(peer) => {
                     report.release = peer.release;
                     report.newest_level = peer.version.level;
-                    report.directory_level = peer.directory_level.max(FIRST_LEVEL);
+                    report.directory_level = peer.directory_level;
                 }
                 Err(error) => report.error = error.to_string(),
             }
@@ -230,7 +211,7 @@ fn obstacle(member: &MemberRelease, level: u32, target_level: u32) -> Option<Str
             "member {name} does not answer ({error}): start it, or remove it"
         ));
     }
-    if member.directory_level.max(FIRST_LEVEL) < level {
+    if member.directory_level < level {
         return Some(format!(
             "member {name} has not written format level {level} to its data directory: see its log"
         ));

@@ -394,7 +394,6 @@ impl Worker {
         started_at: Instant,
     ) -> Result<PendingResult, ProposeError> {
         self.node.state.tenants.check_readable(command)?;
-        let caller = self.node.state.tenants.readable_caller(caller);
         if !command.changes_platform() {
             tenant.quarantine.check()?;
         }

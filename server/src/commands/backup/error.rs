@@ -24,6 +24,8 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Bump(#[from] BumpError),
     #[error(transparent)]
+    Level(#[from] holdfast_storage::level::LevelError),
+    #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(
         "the list of tenants: {0}. If it is damaged, give another --at, or --rebuild-tenant-list without --at"

@@ -496,7 +496,6 @@ impl RestoreRun<'_> {
             .block_on(timeline.recover(uid, Target::Newest))?;
         let (from, to) = (&newest.backup.contents, &mut earlier.backup.contents);
         for revocation in from.records.auth.revocations_for_copy() {
-            to.origin.level = from.origin.level;
             to.records
                 .auth
                 .apply(&AuthChange::Revoke([revocation.clone()].into()))?;

@@ -409,7 +409,7 @@ async fn verify(
     downloads: &Downloads,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
-    let mut level = holdfast_storage::level::FIRST_LEVEL;
+    let mut level = holdfast_storage::level::OLDEST_LEVEL;
     let note =
         |_, _, recovered: Recovered| level = level.max(recovered.backup.contents.origin.level);
     let (_, mut summary_text) = recover_each(selection, &recovery, note).await?;

@@ -8,10 +8,12 @@ use holdfast_backup::file::LOST_REVOCATIONS_WARNING;
 use holdfast_backup::file::{BackupError, Contents};
 use holdfast_config::{Config, Profile};
 use holdfast_node::bootstrap;
+use holdfast_state::{TenantRecord, issuers_without_uid, registry_record_tenant};
 use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_storage::level::FIRST_LEVEL;
+use holdfast_storage::level::{LevelError, OLDEST_LEVEL};
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, Row, TenantId, crc32c};
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{self, SyncSender};
@@ -37,7 +39,23 @@ impl RestoredCluster {
             .tenants
             .iter()
             .map(|(_, contents)| contents.origin.level);
-        levels.fold(FIRST_LEVEL, u32::max)
+        levels.fold(OLDEST_LEVEL, u32::max)
+    }
+
+    /// Refuses tenants with which the new cluster would not start.
+    fn check_issuers(&self) -> Result<(), CommandError> {
+        let records = self.registry.iter().filter_map(|(key, value)| {
+            Some((
+                registry_record_tenant(key)?,
+                TenantRecord::from_bytes(value.clone())?,
+            ))
+        });
+        let records = HashMap::<TenantId, TenantRecord>::from_iter(records);
+        let old = self.tenants.iter().flat_map(|(id, contents)| {
+            let name = records.get(id).map_or("default", |record| &record.name);
+            issuers_without_uid(name, &contents.records.auth)
+        });
+        Ok(LevelError::check_issuers(old)?)
     }
 
     /// All state records.
@@ -45,7 +63,7 @@ impl RestoredCluster {
         let all = self.tenants.iter();
         let all = all.flat_map(|(id, contents)| contents.records.encode(*id));
         all.chain(self.registry.iter().cloned())
-            .chain(holdfast_state::level_record(self.level()))
+            .chain([holdfast_state::level_record(self.level())])
     }
 }
 
@@ -103,6 +121,7 @@ pub(super) fn restore(
             let restored = reading
                 .join()
                 .unwrap_or_else(|panic| resume_unwind(panic))?;
+            restored.check_issuers()?;
             builder.finish()?;
             bootstrap_member(config, directory, &restored)
         })
@@ -147,12 +166,6 @@ fn bootstrap_member(
     store.persist()?;
     store.checkpoint()?;
     data_dir.raise_level(restored.level())?;
-    // The level was not known when the store was created.
-    if restored.level() >= holdfast_storage::level::SECOND_LEVEL {
-        store
-            .convert_catalog()
-            .map_err(|error| failed_at(data_dir.root(), std::io::Error::other(error)))?;
-    }
     // Write the identity last: without it, the next start reports an incomplete data directory.
     data_dir.write_identity(&identity)?;
 

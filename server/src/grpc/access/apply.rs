@@ -19,6 +19,7 @@ use holdfast_api::grpc::access_spec;
 use holdfast_auth::{AuthChange, AuthState, Authorized, Caller, RequiredRole};
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::Identified;
+use holdfast_login::oidc::readmission_warnings;
 use holdfast_node::admission::detached::detached;
 use holdfast_node::audit::AuditEntry;
 use holdfast_proto::{Rpc, admin as pb};
@@ -174,10 +175,10 @@ fn plan(
         .map_err(|error| Status::invalid_argument(format!("etcdserver: spec: {error}")))?;
     let rules = connection.issuer_rules();
     let desired = access_spec::from_wire(&spec, auth, wire.prune, |declared, issuer| {
-        let admitted = rules.admit(auth, &declared.name, issuer, declared.require_uid);
+        let admitted = rules.admit(auth, issuer, declared.require_uid);
         admitted.map_err(|error| (error.field(), error))
     })?;
-    let mut warnings = rules.warnings(auth);
+    let mut warnings = Vec::new();
     // The changes apply only at this auth revision: the client's, or else the current one.
     let revision = match wire.auth_revision {
         0 => auth.revision(),
@@ -190,7 +191,7 @@ fn plan(
     if changes.count() > 0 {
         let batch = AuthChange::Batch(changes);
         let next = apply_to_copy(connection, auth, caller, &batch)?;
-        warnings = [rules.warnings(&next), rules.warnings_of_change(auth, &next)].concat();
+        warnings = readmission_warnings(auth, &next);
         if !wire.dry_run {
             check_size(connection, &batch)?;
             auth_revision = next.revision();

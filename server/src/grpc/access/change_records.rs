@@ -116,11 +116,7 @@ fn issuer_properties(issuer: &Issuer) -> Properties {
         .keys
         .iter()
         .map(|keys| format!("keys with SHA-256 {}", keys.sha256()));
-    let exemption = (!issuer.requires_uid).then(|| "require-uid false".to_owned());
-    keys.chain(settings)
-        .chain(exemption)
-        .map(|text| (text, None))
-        .collect()
+    keys.chain(settings).map(|text| (text, None)).collect()
 }
 
 /// The subject or group bindings of all issuers, as users named `issuer:name`, so that they can be

@@ -144,17 +144,6 @@ impl<'a> AdminService<'a> {
                     .into_iter()
                     .filter(|it| it.count > 0),
             );
-            if auth
-                .access(authorized.caller())
-                .is_ok_and(|access| access.is_admin())
-            {
-                let warnings = self.connection.issuer_rules().warnings(&auth);
-                problems.extend(
-                    warnings
-                        .iter()
-                        .map(|text| health_report::problem("issuer_without_uid", text, true)),
-                );
-            }
             Ok(pb::HealthResponse {
                 member_id: node.identity.member,
                 process_id: *health_report::PROCESS_ID,

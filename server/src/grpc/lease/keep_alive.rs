@@ -270,7 +270,7 @@ impl<'a> Renewer<'a> {
             } else {
                 let request = KeepAlive {
                     tenant: self.tenant.id.0,
-                    caller: caller_bytes(node.state.tenants.readable_caller(caller)).into(),
+                    caller: caller_bytes(caller).into(),
                     leases: ids.to_vec(),
                 };
                 let call = move |node: Arc<Node>, remaining| async move {

@@ -346,7 +346,7 @@ impl<'a> LeaseService<'a> {
             } else {
                 let request = TimeToLive {
                     tenant: self.tenant.id.0,
-                    caller: caller_bytes(node.state.tenants.readable_caller(caller)).into(),
+                    caller: caller_bytes(caller).into(),
                     lease: id,
                 };
                 let end = Instant::now() + node.request_timeout();

@@ -6,7 +6,6 @@
 //! unlinked temporary file, so that no view of the store stays open for long.
 
 use crate::calls::connection::Connection;
-use crate::calls::errors::refuse;
 use crate::calls::file_stream::{self, FileStreamSender, QUEUED_MESSAGES};
 use crate::calls::stream::{ResponseStream, StreamGuard};
 use crate::calls::tasks::off_runtime;
@@ -20,10 +19,9 @@ use holdfast_node::version;
 use holdfast_proto::{EXCLUDE_DAMAGED_HEADER, etcdserverpb as pb};
 use holdfast_runtime::shares::Resource;
 use holdfast_runtime::threads::CpuYielder;
-use holdfast_state::{Refusal, Tenant};
+use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
-use holdfast_storage::level::SECOND_LEVEL;
 use sha2::{Digest, Sha256};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -184,9 +182,6 @@ fn select_tenants(
             && (it.quarantine.is_active() || all.store().view().is_quarantined(it.id))
     });
     let excluded: Vec<_> = excluded.map(|tenant| tenant.id).collect();
-    if !excluded.is_empty() && all.members().level() < SECOND_LEVEL {
-        return Err(refuse(Refusal::NotFinalized(SECOND_LEVEL)));
-    }
     tenants.iter().try_for_each(|it| check_quarantine(it))?;
     Ok((tenants, excluded))
 }

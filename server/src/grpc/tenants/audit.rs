@@ -120,14 +120,7 @@ impl ClusterSearch {
         }
         let request = AuditRequest {
             tenant: connection.tenant.id.0,
-            caller: caller_bytes(
-                connection
-                    .node()
-                    .state
-                    .tenants
-                    .readable_caller(&identity.caller),
-            )
-            .into(),
+            caller: caller_bytes(&identity.caller).into(),
             account: identity.name.as_deref().unwrap_or_default().to_owned(),
             since: wire.since,
             until: wire.until,

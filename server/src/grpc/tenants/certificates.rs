@@ -51,7 +51,7 @@ impl TenantsService<'_> {
             // A tenant has only one listing at a time on this member.
             let listing_lock = traffic.certificate_listing.clone().lock_owned().await;
             let local = traffic.certificates.list(wire.user.as_deref());
-            let caller = node.state.tenants.readable_caller(&call.identity()?.caller);
+            let caller = &call.identity()?.caller;
             let request = CertificatesRequest {
                 hello: None,
                 tenant: self.tenant.id.0,

@@ -11,7 +11,7 @@ use holdfast_state::{
     CopyPath, Registry, ResetTenant, TenantRecord, TenantRecords, TenantUid, Transfers, Validator,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::FIRST_LEVEL;
+use holdfast_storage::level::OLDEST_LEVEL;
 use std::io;
 use tempfile::NamedTempFile;
 
@@ -83,7 +83,7 @@ impl Recovery {
         // The other tenants determine the level of the restored cluster.
         let origin = Origin {
             cluster_id: self.manifest.cluster_id,
-            level: FIRST_LEVEL,
+            level: OLDEST_LEVEL,
         };
         let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
         crate::file::write_rows(records, origin, &file, |_| Ok(()))?;

@@ -10,7 +10,6 @@ use crate::file::encryption::{
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use futures::TryStreamExt;
-use holdfast_storage::level::FIRST_LEVEL;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
@@ -33,10 +32,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Manifests are read into memory. That of 100,000 idle tenants has a tenth of this.
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// The first bytes of a message, with the version of the archive's format.
-const MAGIC: &[u8] = b"HFARCH01";
-/// Replaces [`MAGIC`] above the first format level, so that 0.1.0 refuses the manifest instead of
-/// ignoring its levels.
-const MAGIC_WITH_LEVELS: &[u8] = b"HFARCH02";
+const MAGIC: &[u8] = b"HFARCH02";
+/// Release 0.2.0 begins some messages with this. They have the same format.
+const OLD_MAGIC: &[u8] = b"HFARCH01";
 
 /// The object store with the backups, and their key.
 pub struct Archive {
@@ -242,23 +240,8 @@ impl Archive {
         name: &str,
         message: &impl Message,
     ) -> Result<bool, ArchiveError> {
-        self.create_at_level(name, message, FIRST_LEVEL).await
-    }
-
-    /// Like [`Archive::create`], for a message that needs a format level.
-    pub(crate) async fn create_at_level(
-        &self,
-        name: &str,
-        message: &impl Message,
-        level: u32,
-    ) -> Result<bool, ArchiveError> {
-        let magic = if level > FIRST_LEVEL {
-            MAGIC_WITH_LEVELS
-        } else {
-            MAGIC
-        };
         let body = message.encode_to_vec();
-        let bytes = [magic, &message_hash(name, &body), &body].concat();
+        let bytes = [MAGIC, &message_hash(name, &body), &body].concat();
         let (mut parts, mut all) = (self.parts(name, &bytes)?, Vec::<Bytes>::new());
         let store = self.store()?;
         if let Some(root) = self.path.clone() {
@@ -288,7 +271,7 @@ impl Archive {
         all.split_at_checked(MAGIC.len() + SHA256.output_len())
             .filter(|(header, body)| {
                 let (magic, hash) = header.split_at(MAGIC.len());
-                [MAGIC, MAGIC_WITH_LEVELS].contains(&magic) && hash == message_hash(name, body)
+                [MAGIC, OLD_MAGIC].contains(&magic) && hash == message_hash(name, body)
             })
             .and_then(|(_, body)| M::decode(body).ok())
             .ok_or_else(|| {

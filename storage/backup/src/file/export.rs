@@ -9,7 +9,7 @@ use holdfast_proto::mvccpb::KeyValue;
 use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::{AlarmKind, RestoreError, Rollback, TenantRecords, stored_level};
 use holdfast_storage::backend::{ReadError, StoreView};
-use holdfast_storage::level::{FIRST_LEVEL, first_release};
+use holdfast_storage::level::first_release;
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::io::{self, Seek, Write};
@@ -59,7 +59,7 @@ pub fn write(
     write_excluding(view, tenant, cluster_id, keys, &[], out)
 }
 
-/// Like [`write`]. The `excluded` other tenants are written as after a reset, which needs level 2.
+/// Like [`write`]. The `excluded` other tenants are written as after a reset.
 pub(crate) fn write_excluding(
     view: &StoreView,
     tenant: TenantId,
@@ -112,9 +112,7 @@ pub(crate) fn write_database<E: From<io::Error>>(
         (buckets::REVISION, records.revision.unsigned_abs()),
     ];
     let mut own = Vec::from(own.map(|(key, n)| (key, n.to_be_bytes().to_vec())));
-    if origin.level > FIRST_LEVEL {
-        own.push((buckets::RELEASE, first_release(origin.level).into()));
-    }
+    own.push((buckets::RELEASE, first_release(origin.level).into()));
     file.add_all(buckets::HOLDFAST, own)?;
     let revision = records.revision;
     let compacted = records.compacted.unwrap_or(1).max(1);

@@ -24,7 +24,7 @@ pub struct Layout<'a> {
 
 impl<'a> Layout<'a> {
     /// Reads all rows once. The arguments are those of [`crate::file::write`]. The `excluded` other
-    /// tenants are written as after a reset, which needs format level 2.
+    /// tenants are written as after a reset.
     ///
     /// # Errors
     /// [`ExportError`].

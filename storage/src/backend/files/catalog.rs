@@ -1,25 +1,20 @@
 //! The catalog: the LSM tree with the state records, the list of segments and the applied position.
 //! Changes stay in memory until a flush writes all of them atomically. The tree is a keyspace of
-//! fjall. At format level 1, it is a tree of fjall's engine, lsm-tree.
+//! fjall.
 //!
 //! The tree's sequence numbers also serve the store as a logical clock. For example, a file that
 //! was replaced at number 70 can be removed once [`Catalog::oldest_view`] is at least 70.
 
-use super::database::{
-    CACHE_BYTES, CatalogDatabase, FJALL_DIR, OPEN_FILES_MAX, io_error, remove_unused,
-};
-use super::manifests::{CURRENT_FILE, TABLES_DIR, check_manifest};
+use super::database::{CatalogDatabase, FJALL_DIR, io_error};
+use super::manifests::{CURRENT_FILE, TABLES_DIR};
 use super::sealed_record;
 use crate::backend::{StoreOptions, anchor::DirectoryAnchor, errors::OpenError};
 use crate::keyring::{CipherError, Keyring};
-use crate::level::SECOND_LEVEL;
 use bytes::Bytes;
 use holdfast_runtime::files::sync_dir;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
-    Memtable, SeqNo, SequenceNumberCounter, ValueType,
+    AbstractTree, AnyTree, Guard, InternalValue, Memtable, SeqNo, SequenceNumberCounter, ValueType,
     compaction::Leveled,
-    config::{CompressionPolicy, FilterPolicy},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,7 +54,7 @@ impl CatalogKind {
 pub(super) struct CatalogView {
     tree: AnyTree,
     /// See [`CatalogDatabase::overlay`].
-    overlay: Option<Arc<Memtable>>,
+    overlay: Arc<Memtable>,
     folder: Arc<Path>,
     keyring: Option<Arc<Keyring>>,
     /// The view sees the changes with lower sequence numbers. The tree keeps those versions while a
@@ -85,10 +80,7 @@ impl CatalogView {
         if self.keyring.is_some() {
             stored_prefix.truncate(sealed_record::plaintext_prefix(&stored_prefix).len());
         }
-        let overlay = self
-            .overlay
-            .clone()
-            .map(|overlay| (overlay, *self.seqno_limit));
+        let overlay = Some((Arc::clone(&self.overlay), *self.seqno_limit));
         let found = self.tree.prefix(stored_prefix, *self.seqno_limit, overlay);
         // Copies, because a slice would keep its whole block in memory.
         let copies = found.map(|record| -> io::Result<(Bytes, Bytes)> {
@@ -109,12 +101,10 @@ impl CatalogView {
 
 /// Writes the catalog. Readers use a [`CatalogView`].
 pub(super) struct Catalog {
-    pub(super) folder: Arc<Path>,
+    folder: Arc<Path>,
     pub(super) tree: AnyTree,
-    /// The owner of `tree`; `None` at format level 1.
-    database: Option<CatalogDatabase>,
-    /// [`Catalog::next_seqno`] after a conversion, while the old files exist.
-    converted_at: Option<SeqNo>,
+    /// The owner of `tree`.
+    database: CatalogDatabase,
     keyring: Option<Arc<Keyring>>,
     /// Why a record could not be encrypted. No flush may follow.
     failure: Option<CipherError>,
@@ -127,89 +117,54 @@ pub(super) struct Catalog {
     anchor: Arc<DirectoryAnchor>,
 }
 
-/// Opens or creates the tree of format level 1.
-fn open_bare_tree(path: &Path) -> io::Result<(AnyTree, SequenceNumberCounter)> {
-    let sequence = SequenceNumberCounter::default();
-    let tree = Config::new(path, sequence.clone(), SequenceNumberCounter::default())
-        .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
-        .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
-        .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
-        // All reads are by prefix.
-        .filter_policy(FilterPolicy::disabled())
-        .open()
-        .map_err(io_error)?;
-    Ok((tree, sequence))
-}
-
 impl Catalog {
-    /// Creates an empty catalog in the format of [`StoreOptions::level`].
+    /// Creates an empty catalog.
     pub(super) fn create(
         folder: &Path,
         options: &StoreOptions,
         anchor: &Arc<DirectoryAnchor>,
     ) -> io::Result<Catalog> {
-        let mut database = None;
-        if options.level >= SECOND_LEVEL {
-            database = Some(CatalogDatabase::create(&folder.join(FJALL_DIR))?);
-            sync_dir(folder)?;
-        }
-        Catalog::new(folder, database, options, anchor)
+        let database = CatalogDatabase::create(&folder.join(FJALL_DIR))?;
+        sync_dir(folder)?;
+        Ok(Catalog::new(folder, database, options, anchor))
     }
 
-    /// Opens an existing catalog of either format.
+    /// Opens an existing catalog.
     pub(super) fn open(
         folder: &Path,
         options: &StoreOptions,
         anchor: &Arc<DirectoryAnchor>,
     ) -> Result<Catalog, OpenError> {
-        let unreadable = |error| OpenError::unreadable(folder, error);
         let path = folder.join(FJALL_DIR);
-        let database = if path.try_exists().map_err(unreadable)? {
-            Some(CatalogDatabase::open(&path)?)
-        } else {
-            check_manifest(folder)?;
-            // The last process may have ended before it synced the checkpoint that is visible now.
-            sync_dir(folder).map_err(unreadable)?;
-            None
-        };
-        Catalog::new(folder, database, options, anchor).map_err(unreadable)
+        // A catalog of level 1 is a tree in `folder` itself.
+        if matches!(path.try_exists(), Ok(false)) && folder.join(CURRENT_FILE).exists() {
+            return Err(OpenError::OlderFormat {
+                path: folder.to_owned(),
+            });
+        }
+        let database = CatalogDatabase::open(&path)?;
+        Ok(Catalog::new(folder, database, options, anchor))
     }
 
     fn new(
         folder: &Path,
-        database: Option<CatalogDatabase>,
+        database: CatalogDatabase,
         options: &StoreOptions,
         anchor: &Arc<DirectoryAnchor>,
-    ) -> io::Result<Catalog> {
-        let (tree, sequence) = match &database {
-            Some(database) => (database.tree(), database.sequence()),
-            None => open_bare_tree(folder)?,
-        };
+    ) -> Catalog {
+        let (tree, sequence) = (database.tree(), database.sequence());
         sequence.fetch_max(tree.get_highest_seqno().unwrap_or(0) + 1);
-        Ok(Catalog {
+        Catalog {
             folder: folder.into(),
             tree,
             database,
-            converted_at: None,
             keyring: options.keyring.clone(),
             failure: None,
             sequence,
             views: Vec::new(),
             buffered_bytes: 0,
             anchor: Arc::clone(anchor),
-        })
-    }
-
-    pub(super) fn is_on_fjall(&self) -> bool {
-        self.database.is_some()
-    }
-
-    /// Continues on a copy of all records. Existing views keep the old tree.
-    pub(super) fn switch_to(&mut self, database: CatalogDatabase) {
-        database.sequence().fetch_max(self.next_seqno() + 1);
-        (self.tree, self.sequence) = (database.tree(), database.sequence());
-        self.database = Some(database);
-        self.converted_at = Some(self.next_seqno());
+        }
     }
 
     /// Writes a record in memory. A `value` of `None` removes the record.
@@ -231,16 +186,9 @@ impl Catalog {
     }
 
     fn buffer(&mut self, key: Vec<u8>, value: Option<&[u8]>, seqno: SeqNo) {
-        let (bytes, _) = match (&self.database, value) {
-            (Some(database), value) => {
-                let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
-                let change =
-                    InternalValue::from_components(key, value.unwrap_or_default(), seqno, kind);
-                database.overlay.insert(change)
-            }
-            (None, Some(value)) => self.tree.insert(key, value, seqno),
-            (None, None) => self.tree.remove(key, seqno),
-        };
+        let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
+        let change = InternalValue::from_components(key, value.unwrap_or_default(), seqno, kind);
+        let (bytes, _) = self.database.overlay.insert(change);
         self.buffered_bytes += bytes;
     }
 
@@ -261,10 +209,7 @@ impl Catalog {
         self.views.push(Arc::downgrade(&seqno_limit));
         CatalogView {
             tree: self.tree.clone(),
-            overlay: self
-                .database
-                .as_ref()
-                .map(|database| Arc::clone(&database.overlay)),
+            overlay: Arc::clone(&self.database.overlay),
             folder: Arc::clone(&self.folder),
             keyring: self.keyring.clone(),
             seqno_limit,
@@ -281,11 +226,8 @@ impl Catalog {
     }
 
     /// Removes the files that were replaced before the oldest view.
-    pub(super) fn remove_replaced(&mut self) -> io::Result<()> {
+    pub(super) fn remove_replaced(&self) -> io::Result<()> {
         let (path, oldest) = (&self.tree.tree_config().path, self.oldest_view());
-        if self.converted_at.take_if(|at| *at <= oldest).is_some() {
-            remove_unused(&self.folder, true)?;
-        }
         self.tree
             .get_version_history_lock()
             .maintenance(path, oldest)
@@ -303,16 +245,7 @@ impl Catalog {
             self.merge_all()?;
         }
         self.buffered_bytes = 0;
-        let (tree, oldest) = (&self.tree, self.oldest_view());
-        Self::write(tree, || match &mut self.database {
-            Some(database) => database.flush(),
-            None => {
-                tree.rotate_memtable();
-                tree.flush(&tree.get_flush_lock(), oldest)
-                    .map(drop)
-                    .map_err(io_error)
-            }
-        })
+        Self::write(&self.tree, || self.database.flush())
     }
 
     /// Merges some tables, if a level has too many.

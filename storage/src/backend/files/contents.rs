@@ -30,8 +30,6 @@ pub struct StoreSpace {
     pub reclaimable_bytes: u64,
     /// Erasures that were persisted, and are not finished.
     pub(in crate::backend) erasures: usize,
-    /// Whether the catalog has the format of level 1.
-    pub(in crate::backend) has_old_catalog: bool,
 }
 
 /// Segments and state records at one moment.

@@ -1,4 +1,4 @@
-//! The catalog's fjall database, from format level 2 on.
+//! The catalog's fjall database.
 //!
 //! fjall's journal keeps removed records, and a full disk in the journal or in a worker thread ends
 //! all writing until a restart. So neither is used. Changes wait in an *overlay* in memory, as in
@@ -6,10 +6,10 @@
 //!
 //! There is one keyspace, because an ingestion is atomic only within one.
 
-use super::manifests::{CURRENT_FILE, check_manifest};
+use super::manifests::check_manifest;
 use crate::backend::{errors::OpenError, generations::remove_if_exists};
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice,
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions,
     config::{CompressionPolicy, FilterPolicy},
 };
 use holdfast_runtime::files::sync_dir;
@@ -18,10 +18,8 @@ use std::{fs, io, path::Path, sync::Arc};
 
 /// The database's folder in that of the catalog.
 pub(super) const FJALL_DIR: &str = "fjall";
-/// The database's folder during a conversion, until the copy is verified.
-pub(super) const COPY_DIR: &str = "fjall.new";
-pub(super) const CACHE_BYTES: u64 = 2 << 20;
-pub(super) const OPEN_FILES_MAX: usize = 16;
+const CACHE_BYTES: u64 = 2 << 20;
+const OPEN_FILES_MAX: usize = 16;
 const KEYSPACE: &str = "catalog";
 const KEYSPACES_DIR: &str = "keyspaces";
 /// fjall's list of keyspaces, and the catalog.
@@ -56,27 +54,21 @@ fn open_or_create(path: &Path) -> io::Result<Database> {
         .map_err(fjall_error)
 }
 
-/// Makes the switch to fjall durable, and then keeps the tree of level 1 from being opened.
-pub(super) fn invalidate_old_tree(folder: &Path) -> io::Result<()> {
-    sync_dir(folder)?;
-    holdfast_runtime::files::remove_if_exists(&folder.join(CURRENT_FILE))?;
-    sync_dir(folder)
-}
-
-/// Removes what a conversion has left beside the catalog that is in use.
-pub(super) fn remove_unused(folder: &Path, is_on_fjall: bool) -> io::Result<()> {
-    if !is_on_fjall {
-        return remove_if_exists(&folder.join(COPY_DIR));
-    }
+/// Removes everything beside the database. Release 0.2.0 converts a catalog of an older format, and
+/// may have been stopped before it removed the old files, which can have erased records.
+pub(super) fn remove_unused(folder: &Path) -> io::Result<()> {
     let mut unused = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
     unused.retain(|entry| entry.file_name() != FJALL_DIR);
-    if !unused.is_empty() {
-        invalidate_old_tree(folder)?;
+    if unused.is_empty() {
+        return Ok(());
     }
+    // The database's name must be durable before the old catalog is removed.
+    sync_dir(folder)?;
     unused.iter().try_for_each(|entry| match entry.path() {
         path if path.is_dir() => remove_if_exists(&path),
         path => holdfast_runtime::files::remove_if_exists(&path),
-    })
+    })?;
+    sync_dir(folder)
 }
 
 pub(super) struct CatalogDatabase {
@@ -157,23 +149,8 @@ impl CatalogDatabase {
         self.database.supervisor.seqno.clone()
     }
 
-    /// Durably writes all records or none. Their keys must rise. `None` removes a record.
-    pub(super) fn ingest(
-        &self,
-        records: impl Iterator<Item = io::Result<(Slice, Option<Slice>)>>,
-    ) -> io::Result<()> {
-        let mut ingestion = self.keyspace.start_ingestion().map_err(fjall_error)?;
-        for record in records {
-            let written = match record? {
-                (key, Some(value)) => ingestion.write(key, value),
-                (key, None) => ingestion.write_tombstone(key),
-            };
-            written.map_err(fjall_error)?;
-        }
-        ingestion.finish().map_err(fjall_error)
-    }
-
-    /// Ingests the overlay. Views keep the old one, and do not see the new tables.
+    /// Durably writes all of the overlay or nothing. Views keep the old overlay, and do not see the
+    /// new tables.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         if self.overlay.is_empty() {
             return Ok(());
@@ -184,10 +161,16 @@ impl CatalogDatabase {
             .overlay
             .iter()
             .filter(|change| previous.replace(change.key.user_key.clone()) != previous);
-        self.ingest(newest.map(|change| {
-            let value = (!change.is_tombstone()).then_some(change.value);
-            Ok((change.key.user_key, value))
-        }))?;
+        let mut ingestion = self.keyspace.start_ingestion().map_err(fjall_error)?;
+        for change in newest {
+            let written = if change.is_tombstone() {
+                ingestion.write_tombstone(change.key.user_key)
+            } else {
+                ingestion.write(change.key.user_key, change.value)
+            };
+            written.map_err(fjall_error)?;
+        }
+        ingestion.finish().map_err(fjall_error)?;
         self.overlay = Arc::new(Memtable::new(0));
         Ok(())
     }

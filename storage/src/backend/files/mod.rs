@@ -14,7 +14,6 @@ mod block;
 mod catalog;
 mod checkpoint;
 mod contents;
-mod conversion;
 mod damage;
 mod damaged_files;
 mod database;

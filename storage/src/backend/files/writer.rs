@@ -284,7 +284,6 @@ impl FileWriter {
             live_bytes: self.total_bytes - self.dropped_bytes + self.catalog.disk_bytes(),
             reclaimable_bytes: self.dropped_bytes + self.obsolete_bytes(),
             erasures: self.erasures.len(),
-            has_old_catalog: !self.catalog.is_on_fjall(),
         };
     }
 

@@ -67,7 +67,6 @@ pub(super) fn small() -> StoreOptions {
         segment_bytes: 16 << 10,
         max_batch_bytes: 64 << 10,
         reserve_bytes: Some(0),
-        level: crate::level::SECOND_LEVEL,
         ..StoreOptions::default()
     }
 }

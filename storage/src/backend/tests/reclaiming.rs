@@ -225,11 +225,10 @@ proptest! {
     fn reclaiming_and_kills_change_no_view_and_lose_nothing_of_a_checkpoint(
         steps in prop::collection::vec((0..12u8, 0..3u32, any::<u8>()), 20..120),
         is_encrypted in any::<bool>(),
-        level in 1..=2u32,
     ) {
         let dir = tempfile::tempdir().unwrap();
         let keyring = is_encrypted.then(crate::keyring::for_test);
-        let options = StoreOptions { segment_bytes: 2 << 10, cache_bytes: 0, keyring, level, ..small() };
+        let options = StoreOptions { segment_bytes: 2 << 10, cache_bytes: 0, keyring, ..small() };
         let open = || Store::open(dir.path(), options.clone()).unwrap().0;
         let (mut store, mut view) = (open(), None);
         let [mut staged, mut persisted, mut synced] = <[Model; 3]>::default();
@@ -238,9 +237,6 @@ proptest! {
             match step {
                 0..4 => store.stage(at(index), change(&mut staged, tenant, index, seed)),
                 4..6 => persisted = store.persist().map(|_| staged.clone()).unwrap(),
-                6 if seed < 64 && store.has_old_catalog() => {
-                    synced = store.convert_catalog().map(|()| persisted.clone()).unwrap();
-                }
                 6..8 => synced = store.checkpoint().map(|_| persisted.clone()).unwrap(),
                 8 => while store.reclaim().unwrap() == Reclaimed::Step {},
                 9 => _ = store.defragment(&mut Defragmentation::new(tenant)).unwrap(),

@@ -22,7 +22,7 @@ const USER: u8 = 2;
 const USER_WITH_TOKEN: u8 = 3;
 const EXTERNAL: u8 = 4;
 const OIDC: u8 = 5;
-/// A caller with a client certificate, from format level 2. One of the other kinds of caller
+/// A caller with a client certificate. One of the other kinds of caller
 /// follows.
 const CERTIFIED: u8 = 6;
 

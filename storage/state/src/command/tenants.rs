@@ -165,7 +165,7 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
     })
 }
 
-/// Uses a command of format level 1 if one can express the update.
+/// Limits alone and an address alone have kinds of their own.
 fn encode_update(update: &TenantUpdate, out: &mut Vec<u8>) {
     if let Some(url) = update.only_client_url() {
         out.put_u8(SET_CLIENT_URL);
@@ -218,7 +218,7 @@ fn decode_update(body: &mut Bytes) -> Result<TenantUpdate, DecodeError> {
         SET_OWNER => Some(Some(TenantOwner::decode(body)?)),
         _ => return Err(DecodeError::Unknown("change of an owner")),
     };
-    // The level of a command follows from its contents, so each has only one encoding.
+    // Each update has only one encoding.
     if update.has_only_limits() || update.only_client_url().is_some() {
         return Err(DecodeError::Unknown("update of a tenant"));
     }

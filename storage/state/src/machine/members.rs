@@ -6,7 +6,7 @@
 
 use super::{Machine, Outcome};
 use crate::command::Command;
-use crate::membership::{Member, Membership, level_record, stored_level};
+use crate::membership::{Member, Membership, level_record, recorded_level, stored_level};
 use crate::records::error::{RestoreError, damaged};
 use crate::records::timeline::Timeline;
 use crate::records::{
@@ -16,7 +16,7 @@ use crate::request::response::{Alarm, AlarmKind, CommandResponse, Refusal};
 use bytes::Bytes;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
-use holdfast_storage::level::{FIRST_LEVEL, LevelError};
+use holdfast_storage::level::LevelError;
 use holdfast_storage::{Change, LogPosition, RecordKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -170,8 +170,10 @@ fn difference(before: &Membership, after: &Membership) -> Vec<Change> {
         .removed()
         .filter(|id| !before.is_removed(*id))
         .map(|id| Change::PutMeta(removed_key(id), Bytes::from_static(REMOVED_VALUE)));
-    let level = level_record(after.level())
-        .filter(|_| after.level() != before.level())
+    let level = after
+        .raised_level
+        .filter(|_| after.raised_level != before.raised_level)
+        .map(level_record)
         .map(|(key, value)| Change::PutMeta(key, value));
     written.chain(dropped).chain(removed).chain(level).collect()
 }
@@ -199,7 +201,7 @@ pub(super) fn stored_members(store: &StoreView) -> Result<Membership, RestoreErr
         removed.push(record_id(&key)?);
     }
     let mut stored = Membership::assemble(members, removed).map_err(RestoreError::Members)?;
-    stored.raised_level = Some(stored_level(store)?).filter(|level| *level > FIRST_LEVEL);
+    stored.raised_level = recorded_level(store)?;
     Ok(stored)
 }
 

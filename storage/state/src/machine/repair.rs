@@ -18,7 +18,6 @@ use crate::tenant_state::{Tenant, TenantState};
 use bytes::Bytes;
 use holdfast_storage::backend::{self, IncomingStore, ReadError, StoreView};
 use holdfast_storage::lease::Millis;
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Change, RecordKind, TenantId};
 use std::sync::Arc;
@@ -285,12 +284,8 @@ impl Machine {
                 .is_some_and(|limit| limit.is_reached())
     }
 
-    /// Stages the records of the quarantines, and returns whether one has changed. Level 1 has no
-    /// such record: a restarted member finds the damage again when it reads it.
+    /// Stages the records of the quarantines, and returns whether one has changed.
     pub fn record_quarantines(&mut self) -> bool {
-        if self.tenants.members().level() < SECOND_LEVEL {
-            return false;
-        }
         let all = self.tenants.quarantined().into_iter();
         let records: Vec<_> = all
             .filter_map(|tenant| tenant.quarantine.take_record())
@@ -323,9 +318,9 @@ impl Machine {
     }
 
     /// Ends an attempt by removing [`Repair::waiting_commands`]. Only another member's copy can
-    /// repair the tenant afterwards. Does nothing at level 1, which cannot record that.
+    /// repair the tenant afterwards.
     pub fn drop_waiting_commands(&mut self, repair: Repair, keys: Vec<Bytes>) {
-        if self.tenants.members().level() < SECOND_LEVEL || repair.check_current().is_err() {
+        if repair.check_current().is_err() {
             return;
         }
         let (Repair { tenant, .. }, cause) = (repair, QuarantineCause::Incomplete);

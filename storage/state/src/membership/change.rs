@@ -63,7 +63,7 @@ impl Membership {
                 if member.instance != 0 && member.instance != *instance {
                     return Err(Refusal::MemberInstance);
                 }
-                if version.level < self.level() {
+                if Some(version.level) < self.raised_level {
                     return Err(Refusal::Malformed("member level is below the cluster's"));
                 }
                 member.name.clone_from(name);

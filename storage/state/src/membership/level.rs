@@ -1,8 +1,12 @@
 //! The cluster's format level (`docs/internals/upgrades.md`).
 //!
 //! The level rises when all members have published a higher one, and never falls. That rule is
-//! part of the log's meaning since 0.1.0. So an upgraded member goes on publishing the old level,
-//! and the finalization is one entry that publishes the new level for all members.
+//! part of the log's meaning. So an upgraded member goes on publishing the old level, and the
+//! finalization is one entry that publishes the new level for all members.
+//!
+//! No level is recorded until all initial members have published theirs. Meanwhile, this program
+//! works at its oldest level, and release 0.2.0 at level 1. So a log can begin with entries of
+//! level 1, which have the same results at level 2.
 
 use super::{Member, MemberVersion, Membership};
 use crate::command::Command;
@@ -10,21 +14,28 @@ use crate::records::LEVEL;
 use crate::records::error::{RestoreError, damaged};
 use bytes::Bytes;
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::level::FIRST_LEVEL;
+use holdfast_storage::level::OLDEST_LEVEL;
 
 impl Membership {
     /// The format level of the cluster. Members that cannot read it are refused.
     pub fn level(&self) -> u32 {
-        self.raised_level.unwrap_or(FIRST_LEVEL)
+        self.raised_level.unwrap_or(OLDEST_LEVEL)
     }
 
     /// Raises the cluster's level to the lowest level of its members. A member that has not
     /// published its version has level 0, because it may run the older release.
     pub(super) fn raise_level(&mut self) {
         let lowest = self.iter().map(|member| member.version.level).min();
-        if lowest.is_some_and(|lowest| lowest > self.level()) {
+        if lowest.is_some_and(|lowest| lowest >= self.level()) {
             self.raised_level = lowest;
         }
+    }
+
+    /// Whether a member has published a level that this program does not read. Only the newest
+    /// state decides: an earlier one may be from before the finalization.
+    pub fn has_old_level(&self) -> bool {
+        self.version()
+            .is_some_and(|lowest| lowest.level < OLDEST_LEVEL)
     }
 }
 
@@ -49,15 +60,20 @@ impl Member {
 /// # Errors
 /// [`RestoreError::Read`], [`RestoreError::Record`].
 pub fn stored_level(view: &StoreView) -> Result<u32, RestoreError> {
-    let Some((key, value)) = view.meta(&[LEVEL])?.into_iter().next() else {
-        return Ok(FIRST_LEVEL);
-    };
-    let level = <[u8; 4]>::try_from(&value[..]).map_err(|_| damaged(&key, "no level"))?;
-    Ok(u32::from_le_bytes(level))
+    Ok(recorded_level(view)?.unwrap_or(OLDEST_LEVEL))
 }
 
-/// The state record of a cluster with this level. The first level has none.
-pub fn level_record(level: u32) -> Option<(Bytes, Bytes)> {
+/// `None` until all initial members have published a level.
+pub(crate) fn recorded_level(view: &StoreView) -> Result<Option<u32>, RestoreError> {
+    let Some((key, value)) = view.meta(&[LEVEL])?.into_iter().next() else {
+        return Ok(None);
+    };
+    let level = <[u8; 4]>::try_from(&value[..]).map_err(|_| damaged(&key, "no level"))?;
+    Ok(Some(u32::from_le_bytes(level)))
+}
+
+/// The state record of a cluster with this level.
+pub fn level_record(level: u32) -> (Bytes, Bytes) {
     let value = Bytes::copy_from_slice(&level.to_le_bytes());
-    (level > FIRST_LEVEL).then_some((Bytes::from_static(&[LEVEL]), value))
+    (Bytes::from_static(&[LEVEL]), value)
 }

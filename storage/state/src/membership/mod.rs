@@ -7,6 +7,7 @@ mod record;
 
 pub(crate) mod token_key;
 
+pub(crate) use level::recorded_level;
 pub use level::{level_record, stored_level};
 
 use std::cmp::Ordering;
@@ -109,7 +110,7 @@ impl PartialOrd for MemberVersion {
 pub struct Membership {
     members: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
-    /// The format level of the cluster, once it is above the first.
+    /// The format level of the cluster, once all members have published one.
     pub(crate) raised_level: Option<u32>,
 }
 

@@ -118,7 +118,7 @@ impl Content {
             Content::Writers => (
                 "users' used quota",
                 [Copied, Copied, Copied, Copied, Copied, LeftOut, Copied, Copied],
-                "Users are matched by name, in a rollback from level 2. A migration's watch names no writers.",
+                "Users are matched by name, in a rollback. A migration's watch names no writers.",
             ),
             Content::LeaseOwners => (
                 "owners of leases",

@@ -97,7 +97,7 @@ pub enum TenantChange {
     },
 }
 
-/// New settings of a tenant. Format level 1 can change either limits or the address, and no owner.
+/// New settings of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantUpdate {
     /// The tenant, or [`DEFAULT_LIMITS`].

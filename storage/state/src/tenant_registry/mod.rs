@@ -142,7 +142,7 @@ pub struct TenantRecord {
     pub client_url: String,
     /// Its current or latest move from or to this cluster.
     pub last_move: Option<Box<Move>>,
-    /// For whom the platform has created it. It needs format level 2.
+    /// For whom the platform has created it.
     pub owner: Option<Arc<TenantOwner>>,
 }
 

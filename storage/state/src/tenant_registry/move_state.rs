@@ -68,7 +68,7 @@ pub struct Move {
     pub message: String,
     /// Why it is aborted.
     pub reason: String,
-    /// On the source: one bit for each risk that the administrator has accepted. `None` for a move
-    /// that began at level 1, whose risks were checked only at its start.
+    /// On the source: one bit for each risk that the administrator has accepted. `None`, which a
+    /// record of format level 1 has, accepts none.
     pub accepted_risks: Option<u32>,
 }

@@ -16,7 +16,7 @@ pub(crate) const LAST_TENANT: u8 = b'i';
 pub(crate) const LIMITS: u8 = b'q';
 
 const FORMAT: u8 = 2;
-/// A tenant's record that has its owner before the fields of [`FORMAT`]. It needs format level 2.
+/// A tenant's record that has its owner before the fields of [`FORMAT`].
 const FORMAT_WITH_OWNER: u8 = 3;
 
 pub(super) fn put_tenant(id: TenantId, record: &TenantRecord) -> Change {

@@ -2,7 +2,6 @@
 
 use crate::group_state::Tenants;
 use crate::kv::row_pins::RowPin;
-use crate::membership::stored_level;
 use crate::records::contents::CopyPath;
 use crate::records::stored_tenant::StoredTenant;
 use crate::records::tenant_records::TenantRecords;
@@ -10,9 +9,10 @@ use crate::request::response::Refusal;
 use crate::tenant_state::Tenant;
 use crate::transfer::import::ImportStep;
 use crate::transfer::steps::{RowHash, RowSteps, encode_records, final_steps};
-use crate::transfer::validator::{InvalidContents, Validator};
+use crate::transfer::validator::{InvalidContents, Validator, issuers_without_uid};
 use bytes::Bytes;
 use holdfast_storage::backend::StoreView;
+use holdfast_storage::level::LevelError;
 use holdfast_storage::mvcc::KeySpan;
 use holdfast_storage::{Revision, Row, crc32c};
 use std::fmt::Display;
@@ -86,17 +86,16 @@ impl Export {
 
     /// The steps that end the copy of a fenced tenant: see [`final_steps`].
     pub fn final_steps(&self) -> Result<Vec<ImportStep>, Refusal> {
-        let level = stored_level(&self.view).map_err(unreadable)?;
-        Ok(final_steps(&self.records()?, self.revision, level))
+        Ok(final_steps(&self.records()?, self.revision))
     }
 
     /// Checks the complete copy on the target, before it opens.
     pub fn validate(&self) -> Result<(), InvalidContents> {
         let mut stored = TenantRecords::stored(&self.view, self.tenant.id)?;
         stored.retain(|(key, _)| CopyPath::Move.carries(key));
-        Validator(CopyPath::Move)
-            .stored_records(self.tenant.id, &stored)
-            .map(drop)
+        let (records, _) = Validator(CopyPath::Move).stored_records(self.tenant.id, &stored)?;
+        let old = issuers_without_uid(&self.tenant.name(), &records.auth);
+        Ok(LevelError::check_issuers(old.into_iter())?)
     }
 
     fn records(&self) -> Result<Vec<(Bytes, Bytes)>, Refusal> {

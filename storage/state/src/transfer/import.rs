@@ -56,10 +56,9 @@ pub enum ImportStep {
         /// Maximum keys of a lease: the proposer's limit of deleted keys.
         lease_keys_max: u64,
     },
-    /// Ends the import of a move, with the held rows of [`crate::Export::final_steps`].
-    /// It takes only users, roles and leases.
+    /// Like `AdoptAll`, but takes only users, roles and leases. Only entries of level 1 have it.
     Adopt,
-    /// Like `Adopt` at level 2, with all records of [`crate::CopyPath::Move`].
+    /// Ends the import of a move, with the held rows of [`crate::Export::final_steps`].
     AdoptAll,
     /// Raises the revision and compacts there, as the effect of [`crate::MoveStep::ForceOpen`].
     RaiseRevision,
@@ -162,7 +161,7 @@ pub enum ImportSource {
 }
 
 impl ImportSource {
-    /// Level 1 stores [`ImportSource::Move`] as this name, which no client can choose.
+    /// [`ImportSource::Move`] is stored as this name, which no client can choose.
     const MOVE: &str = "a move";
 
     pub(crate) fn decode(text: &str) -> ImportSource {

@@ -6,7 +6,6 @@ use crate::records::contents::CopyPath;
 use crate::records::key_suffix;
 use crate::transfer::import::ImportStep;
 use bytes::{Buf, BufMut, Bytes};
-use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{RecordKind, Revision, Row, TenantId, crc32c};
 
@@ -90,9 +89,9 @@ impl RowHash {
 }
 
 /// The last steps of a copy at `revision`, which carry the tenant's state records. `records` must
-/// be ordered by key, and `level` is their format level. The records travel as rows of an
-/// incomplete transaction, so that the target holds them back and applies them at once.
-pub fn final_steps(records: &[(Bytes, Bytes)], revision: i64, level: u32) -> Vec<ImportStep> {
+/// be ordered by key. They travel as rows of an incomplete transaction, so that the target holds
+/// them back and applies them at once.
+pub fn final_steps(records: &[(Bytes, Bytes)], revision: i64) -> Vec<ImportStep> {
     let (records, mut sent) = (encode_records(records), Revision::last(revision));
     let parts = (0..)
         .zip(records.chunks(STEP_BYTES as usize))
@@ -118,11 +117,7 @@ pub fn final_steps(records: &[(Bytes, Bytes)], revision: i64, level: u32) -> Vec
                 held_max: u64::MAX,
             }
         });
-    let last = match level {
-        FIRST_LEVEL => ImportStep::Adopt,
-        _ => ImportStep::AdoptAll,
-    };
-    parts.chain([last]).collect()
+    parts.chain([ImportStep::AdoptAll]).collect()
 }
 
 /// For each state record: its kind, and with lengths of u32 the rest of its key and its value.

@@ -16,7 +16,6 @@ pub(crate) const TENANTS: [TenantId; 2] = [TenantId::DEFAULT, TenantId(7)];
 
 pub(crate) fn store_options() -> StoreOptions {
     StoreOptions {
-        level: holdfast_storage::level::SECOND_LEVEL,
         cache_bytes: 16 << 10,
         reserve_bytes: Some(0),
         max_batch_bytes: 4 << 10,

@@ -50,7 +50,7 @@ impl Cluster {
         Cluster::load(
             id,
             FIRST_POSITION,
-            Vec::from_iter(level_record(newest_level()).map(put_record)),
+            vec![put_record(level_record(newest_level()))],
         )
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
         records.retain(|(key, _)| {
             registry_record_tenant(key).is_none_or(|id| tenants.iter().any(|one| one.id == id))
         });
-        records.extend(level_record(backup.contents.origin.level));
+        records.push(level_record(backup.contents.origin.level));
         for tenant in tenants {
             records.extend(
                 tenant

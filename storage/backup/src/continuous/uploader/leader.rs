@@ -534,11 +534,7 @@ impl Leader {
         }
         if !uploader
             .archive
-            .create_at_level(
-                &numbered_name(&directory, number),
-                &manifest,
-                manifest.level(),
-            )
+            .create(&numbered_name(&directory, number), &manifest)
             .await?
         {
             return Err(SUPERSEDED);

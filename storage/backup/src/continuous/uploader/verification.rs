@@ -223,7 +223,7 @@ impl LeaderContext {
             .await?;
         let origin = Origin {
             cluster_id: self.uploader.options.cluster_id,
-            level: self.manifest.lock().level(),
+            level: holdfast_storage::level::newest_level(),
         };
         let tenant = (uid != REGISTRY).then_some(TenantId(chain.tenant_id));
         let check = move || {
