@@ -323,7 +323,9 @@ async fn a_refused_end_of_an_import_visits_no_keys() {
     server.terminate();
     server.restart();
     let raw = server.raw().await;
-    let mut import = Importer::begin(&raw).await.unwrap();
+    // An importing tenant serves no read that could wait for the load.
+    let resume = async || Importer::begin(&raw).await.ok();
+    let mut import = eventually(3 * PATIENCE, "the member has loaded the tenant", resume).await;
     let at_start = cpu_time(server.pid());
     for _ in 0..50 {
         assert!(import.finish().await.unwrap_err().contains("lease 1f"));
