@@ -14,11 +14,18 @@ use std::{fmt::Display, sync::Arc};
 pub(crate) struct Kind {
     /// The name in `--only`, in the journal and in the reports.
     pub(crate) name: &'static str,
-    /// Whether it is drawn only after the upgrades of both clusters are finalized.
-    pub(crate) needs_new_level: bool,
     /// Runs one activity, which is never cancelled. A fault undoes itself before it returns. An
     /// error is a finding.
     pub(crate) run: fn(&mut Activity) -> BoxFuture<'_, Result<Outcome>>,
+}
+
+impl Kind {
+    pub(crate) const fn new(
+        name: &'static str,
+        run: fn(&mut Activity) -> BoxFuture<'_, Result<Outcome>>,
+    ) -> Self {
+        Self { name, run }
+    }
 }
 
 /// How an activity has ended without a finding.

@@ -10,8 +10,11 @@ use std::time::Instant;
 
 /// What no member may ever log, and the check that fails. A repair would hide a divergence, and a
 /// requested stop would hide a panic.
-const FORBIDDEN_MESSAGES: [(&str, &str); 2] =
-    [("hash differs", "divergence"), ("panic: aborting", "exit")];
+const FORBIDDEN_MESSAGES: [(&str, &str); 3] = [
+    ("hash differs", "divergence"),
+    ("panic: aborting", "exit"),
+    ("a message of another member was refused", "peers"),
+];
 
 /// The output of `holdfastctl status`, if it has no warning and all members are ready.
 async fn healthy_status(cluster: &Cluster) -> Result<Value> {
@@ -56,23 +59,8 @@ pub(crate) async fn wait_verified(world: &World, since: Instant) -> Result<()> {
     Ok(())
 }
 
-/// Reports each line of the members' logs that has one of the [`FORBIDDEN_MESSAGES`]. After the
-/// finalization, it also reports invalid messages of peers, which release 0.1.0 can send.
+/// Reports each line of the members' logs that has one of the [`FORBIDDEN_MESSAGES`].
 pub(crate) fn check_logs(world: &World) -> Result<()> {
-    for cluster in &world.clusters {
-        let marks = cluster.finalized_at.get().into_iter().flatten();
-        for (member, mark) in cluster.members.iter().zip(marks) {
-            if member
-                .log_since(*mark)?
-                .contains("a message of another member was refused")
-            {
-                world.journal.finding(
-                    "peers",
-                    format_args!("{} has refused a message", member.name),
-                );
-            }
-        }
-    }
     for member in world.members() {
         let log = member.log_since(0)?;
         for (message, check) in FORBIDDEN_MESSAGES {

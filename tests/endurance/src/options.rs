@@ -7,7 +7,7 @@ use std::{path::PathBuf, time::Duration};
 /// Runs two clusters under traffic, faults and operations, and checks what clients see.
 ///
 /// HOLDFAST_BIN names the server under test, and HOLDFAST_PREVIOUS_BIN that of the previous
-/// release. Each needs its holdfastctl beside it.
+/// release. The first needs its holdfastctl beside it.
 #[derive(Clone, clap::Parser)]
 pub(crate) struct Options {
     /// Seed of all choices. The timing of processes still differs between runs.

@@ -118,8 +118,7 @@ impl Scheduler {
         let mut choices = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {
             let is_due = !entry.is_running() && entry.next_draw_at <= Instant::now();
-            let is_possible = !entry.kind.needs_new_level || self.world.is_finalized();
-            if entry.class != class || !is_due || !is_possible {
+            if entry.class != class || !is_due {
                 continue;
             }
             let name = entry.kind.name;

@@ -22,7 +22,8 @@ const ROLLOUTS: [(&str, Release); 3] = [
 const UNIFORM_SHARE: f64 = 0.05;
 const MIXED_SHARE: f64 = 0.02;
 
-/// Takes both clusters to the new format level, each at its own pace.
+/// Upgrades both clusters, each at its own pace. If both releases have the same format level, the
+/// finalization must succeed, and changes nothing.
 pub(crate) async fn run(world: &World) {
     let upgrades = world.clusters.iter().map(async |cluster| {
         world
@@ -36,11 +37,6 @@ async fn upgrade(world: &World, cluster: &Cluster) -> Result<()> {
     let mut random = world.random(("upgrade", cluster.index));
     for (kind, release) in ROLLOUTS {
         pause(world, UNIFORM_SHARE, &mut random).await;
-        // The previous release cannot repair damage, so none may be left when it returns.
-        let _redundancy = match release {
-            Release::Previous => Some(cluster.redundancy.lock().await),
-            Release::New => None,
-        };
         record(
             world,
             cluster,
@@ -58,7 +54,6 @@ async fn upgrade(world: &World, cluster: &Cluster) -> Result<()> {
         retry(|| ctl.run("upgrade finalize")),
     )
     .await?;
-    cluster.mark_finalized();
     Ok(())
 }
 

@@ -55,8 +55,6 @@ fn second_login(index: usize) -> Login {
 
 /// Creates and fills the tenants, alternately in both clusters.
 pub(crate) async fn create_tenants(world: &Arc<World>) -> Result<Arc<[Arc<Tenant>]>> {
-    // In release 0.1.0, concurrent commands fail if each tries to create this directory.
-    std::fs::create_dir_all(world.options.out.join("tenants"))?;
     let created =
         stream::iter(0..world.options.tenants).map(|index| Box::pin(create_tenant(world, index)));
     Ok(created.buffered(4).try_collect::<Vec<_>>().await?.into())
@@ -65,7 +63,7 @@ pub(crate) async fn create_tenants(world: &Arc<World>) -> Result<Arc<[Arc<Tenant
 async fn create_tenant(world: &World, index: usize) -> Result<Arc<Tenant>> {
     let (name, cluster) = (format!("t{index}"), &world.clusters[index % 2]);
     let directory = world.options.out.join("tenants").join(&name);
-    let ctl = cluster.ctl().release(cluster.release());
+    let ctl = cluster.ctl();
     let patient = "--dial-timeout 60s --command-timeout 60s";
     ctl.run(&format!(
         "tenant create {name} --out tenants/{name} {patient}"

@@ -6,7 +6,7 @@
 
 use super::draw::{duration, names, one_of, shuffled_members};
 use crate::activity::{Activity, Outcome};
-use crate::world::{Cluster, Member, Release};
+use crate::world::{Cluster, Member};
 use crate::{
     operations::{is_claimed, remove_and_add},
     retry::{RECOVERY_TIMEOUT, retry},
@@ -33,12 +33,11 @@ const DAMAGED_LOG_EXIT_CODE: i32 = 88;
 /// A fault that waits takes the place of one that could run.
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// `None` while a copy is missing, or a member runs 0.1.0, which repairs nothing.
+/// `None` while a copy is missing.
 async fn take_redundancy(cluster: &Cluster) -> Option<MutexGuard<'_, ()>> {
-    let guard = timeout(REDUNDANCY_TIMEOUT, cluster.redundancy.lock())
+    timeout(REDUNDANCY_TIMEOUT, cluster.redundancy.lock())
         .await
-        .ok()?;
-    (cluster.release() == Release::New).then_some(guard)
+        .ok()
 }
 
 /// In half of the calls, the number of a tenant on which an operation is acting. Among all tenants,

@@ -56,9 +56,10 @@ async fn next_backup(subject: &Subject) -> Result<(String, i64)> {
 
 /// The backup is newer than the claim, so its users bring no revoked credential back.
 pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
-    let (claim, flag) = match activity.world.is_finalized() && activity.random.random_bool(0.4) {
-        true => (Claim::Credentials, " --with-users"),
-        false => (Claim::Nothing, ""),
+    let (claim, flag) = if activity.random.random_bool(0.4) {
+        (Claim::Credentials, " --with-users")
+    } else {
+        (Claim::Nothing, "")
     };
     let Some(subject) = Subject::choose(activity, claim) else {
         return Ok(Outcome::Abandoned);

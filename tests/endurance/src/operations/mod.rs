@@ -20,64 +20,22 @@ pub(crate) use subject::is_claimed;
 use crate::activity::Kind;
 
 pub(crate) static KINDS: &[Kind] = &[
-    Kind {
-        name: "move",
-        needs_new_level: false,
-        run: |activity| Box::pin(moves::move_tenant(activity)),
-    },
-    Kind {
-        name: "rollback",
-        needs_new_level: false,
-        run: |activity| Box::pin(backups::roll_back(activity)),
-    },
-    Kind {
-        name: "restore",
-        needs_new_level: true,
-        run: |activity| Box::pin(backups::restore_into_other_cluster(activity)),
-    },
-    Kind {
-        name: "undelete",
-        needs_new_level: false,
-        run: |activity| Box::pin(tenants::delete_and_undelete(activity)),
-    },
-    Kind {
-        name: "rename",
-        needs_new_level: false,
-        run: |activity| Box::pin(tenants::rename(activity)),
-    },
-    Kind {
-        name: "access-apply",
-        needs_new_level: false,
-        run: |activity| Box::pin(revocations::grant_and_withdraw(activity)),
-    },
-    Kind {
-        name: "revocation",
-        needs_new_level: true,
-        run: |activity| Box::pin(revocations::revoke(activity)),
-    },
-    Kind {
-        name: "tenant-ca",
-        needs_new_level: false,
-        run: |activity| Box::pin(revocations::replace_tenant_ca(activity)),
-    },
-    Kind {
-        name: "peer-ca",
-        needs_new_level: false,
-        run: |activity| Box::pin(members::replace_peer_ca(activity)),
-    },
-    Kind {
-        name: "keys",
-        needs_new_level: false,
-        run: |activity| Box::pin(members::rotate_keys(activity)),
-    },
-    Kind {
-        name: "backup-key",
-        needs_new_level: false,
-        run: |activity| Box::pin(members::change_backup_key(activity)),
-    },
-    Kind {
-        name: "replace-member",
-        needs_new_level: false,
-        run: |activity| Box::pin(members::replace(activity)),
-    },
+    Kind::new("move", |it| Box::pin(moves::move_tenant(it))),
+    Kind::new("rollback", |it| Box::pin(backups::roll_back(it))),
+    Kind::new("restore", |it| {
+        Box::pin(backups::restore_into_other_cluster(it))
+    }),
+    Kind::new("undelete", |it| Box::pin(tenants::delete_and_undelete(it))),
+    Kind::new("rename", |it| Box::pin(tenants::rename(it))),
+    Kind::new("access-apply", |it| {
+        Box::pin(revocations::grant_and_withdraw(it))
+    }),
+    Kind::new("revocation", |it| Box::pin(revocations::revoke(it))),
+    Kind::new("tenant-ca", |it| {
+        Box::pin(revocations::replace_tenant_ca(it))
+    }),
+    Kind::new("peer-ca", |it| Box::pin(members::replace_peer_ca(it))),
+    Kind::new("keys", |it| Box::pin(members::rotate_keys(it))),
+    Kind::new("backup-key", |it| Box::pin(members::change_backup_key(it))),
+    Kind::new("replace-member", |it| Box::pin(members::replace(it))),
 ];

@@ -11,11 +11,10 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The documented reasons for which a move that meets a fault or an upgrade is aborted.
-const PERMITTED_ABORTS: [&str; 4] = [
+/// The documented reasons for which a move that meets a fault is aborted.
+const PERMITTED_ABORTS: [&str; 3] = [
     "an administrator has aborted",
     "its disks have no room",
-    "the source has format level",
     // The leader has changed after the fence, and its successor has compacted further.
     "no copy that can be continued",
 ];
@@ -38,9 +37,8 @@ pub(super) async fn move_tenant(activity: &mut Activity) -> Result<Outcome> {
     let earlier = retry(|| subject.record()).await?;
     let has_started =
         |record: &Value| record["last_move"]["reference"] != earlier["last_move"]["reference"];
-    let can_start = || target.is_finalized() || !source.is_finalized();
     let record = subject
-        .converge(|record| (can_start() && !has_started(record)).then(|| command(record, &*start)))
+        .converge(|record| (!has_started(record)).then(|| command(record, &*start)))
         .await?;
 
     if holds {

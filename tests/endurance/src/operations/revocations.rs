@@ -59,7 +59,6 @@ impl Visitor {
                 .home()
                 .tls(&self.directory.join("visitor.crt"))?,
             token,
-            loses_ca: false,
         })
     }
 
@@ -185,12 +184,7 @@ pub(super) async fn replace_tenant_ca(activity: &mut Activity) -> Result<Outcome
         .tenant
         .update(|access| access.directory.clone_from(directory));
 
-    let obtain = || async {
-        Ok(Credential {
-            loses_ca: true,
-            ..visitor.credential(None)?
-        })
-    };
+    let obtain = || ready(visitor.credential(None));
     let remove = format!("tenant set-client-ca {new}/client-ca.crt");
     check_revocation(subject, obtain, subject.run(&remove)).await?;
     Ok(Outcome::Completed)

@@ -2,11 +2,7 @@
 //! whatever has happened to its tenant.
 
 use super::subject::Subject;
-use crate::{
-    retry::retry,
-    tenant::Tenant,
-    world::{Member, Release, World},
-};
+use crate::{retry::retry, tenant::Tenant, world::World};
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use holdfast_certs::ClientTls;
@@ -39,8 +35,6 @@ pub(super) struct Credential {
     pub(super) tenant: Arc<Tenant>,
     pub(super) tls: ClientTls,
     pub(super) token: Option<String>,
-    /// Whether it is revoked by the removal of its CA, which 0.1.0 enforces only after a delay.
-    pub(super) loses_ca: bool,
 }
 
 /// A connection on which a credential has worked.
@@ -84,10 +78,6 @@ impl Credential {
 
     /// If the write is applied without a response, the checker finds a revision without a cause.
     async fn probe_write(&self, world: &World, client: &Raw, member: &str) {
-        // Format level 1 does not record the CA of a command.
-        if self.loses_ca && !world.is_finalized() {
-            return;
-        }
         if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, client.put(put(FORGED_KEY, ""))).await {
             self.report(world, member, "writes");
         }
@@ -111,10 +101,6 @@ impl Credential {
     }
 
     fn report(&self, world: &World, member: &str, action: &str) {
-        let is_previous = |it: &Arc<Member>| it.name == member && it.release() == Release::Previous;
-        if self.loses_ca && world.members().iter().any(is_previous) {
-            return;
-        }
         let (label, name) = (&self.label, self.tenant.access().name);
         let text = format!("the credential of {label} in {name} still {action} on {member}");
         world.journal.finding(CHECK, text);

@@ -16,7 +16,7 @@ use holdfast_harness::{
 use std::{
     array, fs,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -49,11 +49,9 @@ pub(crate) struct Cluster {
     pub(crate) network: Arc<Network>,
     /// The `--out` of `holdfastctl cert`. Each member reads its files from its folder in there.
     pub(crate) certificates: PathBuf,
-    /// Held from the destruction of a member's data until its repair or replacement, and while
-    /// the previous release returns. So at most one member lacks data.
+    /// Held from the destruction of a member's data until its repair or replacement. So at most one
+    /// member lacks data.
     pub(crate) redundancy: tokio::sync::Mutex<()>,
-    /// Each member's [`Member::log_mark`] at the finalization.
-    pub(crate) finalized_at: OnceLock<[u64; SIZE]>,
     ctl: Ctl,
 }
 
@@ -122,30 +120,8 @@ impl Cluster {
             network,
             certificates,
             redundancy: tokio::sync::Mutex::default(),
-            finalized_at: match release {
-                Release::New => [0; SIZE].into(),
-                Release::Previous => OnceLock::new(),
-            },
             ctl,
         }))
-    }
-
-    /// Whether it is known to have the format level of the new release.
-    pub(crate) fn is_finalized(&self) -> bool {
-        self.finalized_at.get().is_some()
-    }
-
-    pub(crate) fn mark_finalized(&self) {
-        self.finalized_at
-            .get_or_init(|| self.members.each_ref().map(|member| member.log_mark()));
-    }
-
-    /// The oldest release among its members.
-    pub(crate) fn release(&self) -> Release {
-        let mut releases = self.members.iter().map(|member| member.release());
-        releases
-            .find(|release| *release == Release::Previous)
-            .unwrap_or(Release::New)
     }
 
     /// The URLs of one port of each member, separated by commas.

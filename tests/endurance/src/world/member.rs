@@ -152,10 +152,6 @@ impl Member {
         self.state.lock().disk.clone()
     }
 
-    pub(crate) fn release(&self) -> Release {
-        self.state.lock().launch.release
-    }
-
     /// The id of its process, if one runs.
     pub(crate) fn pid(&self) -> Option<u32> {
         self.state.lock().child.as_ref().map(Child::id)

@@ -78,11 +78,6 @@ impl World {
         &self.clusters[1 - cluster.index]
     }
 
-    /// Whether both clusters have the format level of the new release.
-    pub(crate) fn is_finalized(&self) -> bool {
-        self.clusters.iter().all(|cluster| cluster.is_finalized())
-    }
-
     /// Random numbers that depend only on the seed and on `purpose`.
     pub(crate) fn random(&self, purpose: impl Hash) -> StdRng {
         let mut hasher = DefaultHasher::new();

@@ -40,7 +40,6 @@ impl Release {
 pub(crate) struct Ctl {
     journal: Arc<Journal>,
     directory: PathBuf,
-    release: Release,
     variables: Vec<(&'static str, String)>,
     timeout: Duration,
 }
@@ -53,12 +52,12 @@ pub(crate) struct Output {
 }
 
 impl Ctl {
-    /// The program of the new release, with `directory` as its working directory.
+    /// The program of the new release, also for members of the previous one. `directory` is its
+    /// working directory.
     pub(super) fn new(journal: Arc<Journal>, directory: PathBuf) -> Self {
         Self {
             journal,
             directory,
-            release: Release::New,
             variables: Vec::new(),
             timeout: COMMAND_TIMEOUT,
         }
@@ -70,10 +69,6 @@ impl Ctl {
         self
     }
 
-    pub(crate) fn release(self, release: Release) -> Self {
-        Self { release, ..self }
-    }
-
     pub(crate) fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -81,7 +76,7 @@ impl Ctl {
     /// Runs it with `arguments`, which are separated by spaces. It is killed after the timeout.
     pub(crate) async fn output(&self, arguments: &str) -> Result<Output> {
         let started_at = Instant::now();
-        let mut command = Command::new(self.release.server()?.with_file_name("holdfastctl"));
+        let mut command = Command::new(Release::New.server()?.with_file_name("holdfastctl"));
         command
             .env_clear()
             .envs(self.variables.iter().cloned())
