@@ -36,6 +36,16 @@ pub(crate) enum Outcome {
     Abandoned,
 }
 
+impl Outcome {
+    pub(crate) fn completed_if(is_completed: bool) -> Self {
+        if is_completed {
+            Self::Completed
+        } else {
+            Self::Abandoned
+        }
+    }
+}
+
 /// What one fault or operation works with.
 pub(crate) struct Activity {
     pub(crate) world: Arc<World>,

@@ -11,6 +11,7 @@ mod observe;
 mod operations;
 mod options;
 mod pace;
+mod presets;
 mod retry;
 mod scheduler;
 mod tenant;
@@ -64,7 +65,7 @@ async fn main() -> Result<ExitCode> {
             journal.check("suite", ended.unwrap_or(Ok(())));
         }
         // A steady state needs steady traffic.
-        () = world.pace.adapt(&journal), if !world.options.no_faults => {}
+        () = world.pace.adapt(&journal), if !world.options.preset.is_steady() => {}
         _ = terminated.recv() => journal.finding("suite", "the run was terminated"),
         _ = tokio::signal::ctrl_c() => journal.finding("suite", "the run was interrupted"),
     }
@@ -100,12 +101,12 @@ async fn run(world: &Arc<World>) -> Result<()> {
         if options.upgrades() {
             upgrade::run(world).await;
             // If faults have delayed the upgrade, the finalized clusters still get their share of time.
-            sleep(options.duration / 2).await;
+            sleep(options.duration() / 2).await;
         }
     };
     tokio::select! {
         () = scheduler.run(&tenants) => {}
-        _ = futures::future::join(upgrade, sleep(options.duration)) => {}
+        _ = futures::future::join(upgrade, sleep(options.duration())) => {}
     }
     scheduler.finish().await;
 

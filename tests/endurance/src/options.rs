@@ -1,6 +1,8 @@
 //! The command line.
 
-use anyhow::{Result, bail};
+use crate::presets::{PRESETS, Preset};
+use anyhow::{Context, Result, bail};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use holdfast_harness::security::jwt::now;
 use std::{path::PathBuf, time::Duration};
 
@@ -14,31 +16,47 @@ pub(crate) struct Options {
     #[arg(long, env = "HOLDFAST_SEED", default_value_t = rand::random::<u32>().into())]
     #[arg(hide_default_value = true)]
     pub(crate) seed: u64,
-    /// How long faults and operations are drawn, such as 90s, 10m or 1h.
-    #[arg(long, default_value = "1h", value_parser = parse_duration)]
-    pub(crate) duration: Duration,
-    /// Number of tenants in both clusters together.
-    #[arg(long, default_value_t = 100)]
-    pub(crate) tenants: usize,
+    /// Selects the faults, the operations and the sizes. See tests/endurance/README.md.
+    #[arg(long, default_value = "all", value_parser = preset_parser())]
+    pub(crate) preset: &'static Preset,
+    /// How long faults and operations are drawn, such as 90s, 10m or 1h. The default is the
+    /// preset's.
+    #[arg(long, value_parser = parse_duration)]
+    duration: Option<Duration>,
+    /// Number of tenants in both clusters together. The default is the preset's.
+    #[arg(long)]
+    tenants: Option<usize>,
     /// New directory for data, logs and reports.
     #[arg(long, default_value_os_t = format!("target/endurance/{}", now()).into())]
     pub(crate) out: PathBuf,
-    /// Run only traffic on the new release, and check that it reaches a steady state.
-    #[arg(long, conflicts_with = "only")]
-    pub(crate) no_faults: bool,
-    /// Draw only these kinds of faults and operations.
+    /// Draw only these of the preset's faults and operations.
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     pub(crate) only: Vec<String>,
-    /// Start with the new release and its format level.
+    /// Start with the new release, also if the preset has an upgrade.
     #[arg(long)]
     no_upgrade: bool,
 }
 
 impl Options {
+    pub(crate) fn duration(&self) -> Duration {
+        self.duration.unwrap_or(self.preset.duration)
+    }
+
+    pub(crate) fn tenants(&self) -> usize {
+        self.tenants.unwrap_or(self.preset.tenants)
+    }
+
     /// Whether the run begins on the previous release.
     pub(crate) fn upgrades(&self) -> bool {
-        !self.no_upgrade && !self.no_faults
+        self.preset.upgrades && !self.no_upgrade
     }
+}
+
+fn preset_parser() -> impl TypedValueParser<Value = &'static Preset> {
+    PossibleValuesParser::new(PRESETS.iter().map(|preset| preset.name)).try_map(|name| {
+        let preset = PRESETS.iter().find(|preset| preset.name == name);
+        preset.context("no preset has this name")
+    })
 }
 
 fn parse_duration(text: &str) -> Result<Duration> {

@@ -72,16 +72,17 @@ impl Scheduler {
             task: None,
             next_draw_at: Instant::now(),
         }));
+        entries.retain(|entry| world.options.preset.has_kind(entry.kind.name));
         let names = Vec::from_iter(entries.iter().map(|entry| entry.kind.name));
         let only = &world.options.only;
         for name in only {
             ensure!(
                 names.contains(&name.as_str()),
-                "{name} is none of {}",
+                "{name} is none of the preset's kinds: {}",
                 names.join(", ")
             );
         }
-        if world.options.no_faults || !only.is_empty() {
+        if !only.is_empty() {
             entries.retain(|entry| only.iter().any(|name| name == entry.kind.name));
         }
         Ok(Self {
@@ -164,11 +165,30 @@ impl Scheduler {
                 let ended = timeout(2 * RECOVERY_TIMEOUT, task).await;
                 journal.check(kind.name, ended.context("it does not end"));
             }
-            if self.world.options.duration >= FULL_RUN_MIN && !journal.has_completed(kind.name) {
+            if self.world.options.duration() >= FULL_RUN_MIN && !journal.has_completed(kind.name) {
                 journal.finding(
                     "coverage",
                     format_args!("{} was never completed", kind.name),
                 );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::presets::PRESETS;
+
+    #[test]
+    fn the_presets_name_only_kinds_that_exist() {
+        let exists = |name: &str| {
+            let mut kinds = faults::KINDS.iter().chain(operations::KINDS);
+            kinds.any(|kind| kind.name == name)
+        };
+        for preset in PRESETS {
+            for name in preset.kinds.unwrap_or_default().split_whitespace() {
+                assert!(exists(name), "{} names {name}", preset.name);
             }
         }
     }

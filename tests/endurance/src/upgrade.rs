@@ -87,7 +87,7 @@ async fn roll_out(
 
 async fn pause(world: &World, mean_share: f64, random: &mut StdRng) {
     let share = mean_share * random.random_range(0.5..1.5);
-    sleep(world.options.duration.mul_f64(share)).await;
+    sleep(world.options.duration().mul_f64(share)).await;
 }
 
 /// Runs `step` as a span of the journal.

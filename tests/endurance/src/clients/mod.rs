@@ -56,7 +56,7 @@ fn second_login(index: usize) -> Login {
 /// Creates and fills the tenants, alternately in both clusters.
 pub(crate) async fn create_tenants(world: &Arc<World>) -> Result<Arc<[Arc<Tenant>]>> {
     let created =
-        stream::iter(0..world.options.tenants).map(|index| Box::pin(create_tenant(world, index)));
+        stream::iter(0..world.options.tenants()).map(|index| Box::pin(create_tenant(world, index)));
     Ok(created.buffered(4).try_collect::<Vec<_>>().await?.into())
 }
 
@@ -147,7 +147,7 @@ impl Clients {
     pub(crate) async fn stop(mut self) {
         drop(self.running);
         while self.tasks.join_next().await.is_some() {}
-        let writes_min = self.world.options.duration.as_secs() / SECONDS_PER_CHECKED_WRITE_MAX;
+        let writes_min = self.world.options.duration().as_secs() / SECONDS_PER_CHECKED_WRITE_MAX;
         let mut totals = BTreeMap::<_, u64>::new();
         for tenant in self.tenants.iter() {
             let counts = tenant.check(|checker| checker.counts.clone());
@@ -194,9 +194,10 @@ async fn run(world: Arc<World>, tenant: Arc<Tenant>, running: watch::Receiver<()
         let time = world.pace.stretch(time);
         async move { timeout(time, running.changed()).await.is_err() }
     };
+    let steps_per_second = control_plane::steps_per_second(index) * world.options.preset.speed;
     let requests = |client, other| {
         Box::pin(async move {
-            let mean_millis = (2_000.0 / control_plane::steps_per_second(index)) as u64;
+            let mean_millis = (2_000.0 / steps_per_second) as u64;
             while pause(0..2 * mean_millis).await {
                 Box::pin(control_plane::step(client, other)).await;
             }

@@ -4,7 +4,7 @@
 //! `redundancy` until its damage is repaired. It damages a tenant on at most two members, or the
 //! catalog or log of one. That leaves one good copy of each tenant, and a majority of sound logs.
 
-use super::draw::{duration, names, one_of, shuffled_members};
+use super::draw::{duration, names, one_of, shuffled_members, victim};
 use crate::activity::{Activity, Outcome};
 use crate::world::{Cluster, Member};
 use crate::{
@@ -94,16 +94,12 @@ pub(super) async fn damage_tenant(activity: &mut Activity) -> Result<Outcome> {
     for member in members {
         retry(|| check_repaired(&cluster, member)).await?;
     }
-    Ok(if is_damaged {
-        Outcome::Completed
-    } else {
-        Outcome::Abandoned
-    })
+    Ok(Outcome::completed_if(is_damaged))
 }
 
 pub(super) async fn damage_catalog(activity: &mut Activity) -> Result<Outcome> {
     let cluster = activity.cluster.clone();
-    let [member, ..] = shuffled_members(activity).await;
+    let member = victim(activity).await;
     let (Some(_redundancy), Ok(control)) =
         (take_redundancy(&cluster).await, member.control.try_lock())
     else {
@@ -118,18 +114,14 @@ pub(super) async fn damage_catalog(activity: &mut Activity) -> Result<Outcome> {
     member.start()?;
     drop(control);
     retry(|| member.page("/readyz")).await?;
-    Ok(if is_damaged {
-        Outcome::Completed
-    } else {
-        Outcome::Abandoned
-    })
+    Ok(Outcome::completed_if(is_damaged))
 }
 
 /// The member cuts away damage before its checkpoint. After later damage, it exits with a code for
 /// which the handbook orders its replacement.
 pub(super) async fn damage_log(activity: &mut Activity) -> Result<Outcome> {
     let cluster = activity.cluster.clone();
-    let [member, ..] = shuffled_members(activity).await;
+    let member = victim(activity).await;
     let (Some(_redundancy), Ok(_control)) =
         (take_redundancy(&cluster).await, member.control.try_lock())
     else {
@@ -158,11 +150,7 @@ pub(super) async fn damage_log(activity: &mut Activity) -> Result<Outcome> {
         false => member.start_expecting(None)?,
     }
     cluster.wait_ready().await?;
-    Ok(if is_damaged {
-        Outcome::Completed
-    } else {
-        Outcome::Abandoned
-    })
+    Ok(Outcome::completed_if(is_damaged))
 }
 
 /// The newest file of the log and its synced length. A power cut can lose the note that has them.

@@ -1,6 +1,6 @@
 //! Faults of disks that lose no synced data.
 
-use super::draw::{duration, names, one_of, shuffled_members, victims};
+use super::draw::{duration, names, one_of, victim, victims};
 use crate::activity::{Activity, Outcome};
 use crate::world::Member;
 use anyhow::Result;
@@ -15,7 +15,8 @@ use tokio::time::sleep;
 
 /// The parts of a data directory that can have disks of their own, and the whole.
 const PATHS: [&str; 4] = ["/data/log", "/data/store", "/data/audit", "/data"];
-/// The size of a full disk. From 1 GiB, the reserves have the sizes that the handbook lists.
+/// The size of a full disk, unless the preset has one. From 1 GiB, the reserves have the sizes that
+/// the handbook lists.
 const CAPACITY_BYTES: u64 = 16 << 30;
 /// Free space below each of these reserves (`docs/operations/disk-space.md`), and none.
 const FREE_MIB: [u64; 7] = [220, 160, 100, 30, 1, 0, 0];
@@ -41,18 +42,21 @@ pub(super) async fn hang(activity: &mut Activity) -> Result<Outcome> {
     Ok(inject(activity, &members, fault).await)
 }
 
-/// Lets a few calls of one member fail with EIO.
+/// Lets a few calls of one member fail with EIO, or write only a part of their data. Some calls
+/// succeed first, so that the fault also meets the later steps of a checkpoint.
 pub(super) async fn fail(activity: &mut Activity) -> Result<Outcome> {
-    let [member, ..] = shuffled_members(activity).await;
+    let member = victim(activity).await;
     let path = one_of(&mut activity.random, PATHS);
     let faults = [
         ("syncs", Fault::failed_sync(path)),
         ("writes", Fault::failed_write(path, Errno::IO)),
+        ("short writes", Fault::short_write(path)),
     ];
     let (calls, fault) = one_of(&mut activity.random, faults);
     let times = one_of(&mut activity.random, [1, 1, 3, 20]);
     activity.begin(format_args!("{times} {calls} in {path} of {}", member.name));
-    Ok(inject(activity, &[member], fault.times(times)).await)
+    let fault = fault.after(activity.random.random_range(0..6)).times(times);
+    Ok(inject(activity, &[member], fault).await)
 }
 
 /// A fault that has affected no call does not count as completed.
@@ -81,21 +85,24 @@ pub(super) async fn fill(activity: &mut Activity) -> Result<Outcome> {
         names(&members)
     ));
     let end = Instant::now() + duration(&mut activity.random, 5.0..45.0);
+    let disk_bytes = activity.world.options.preset.disk_bytes;
+    let capacity = disk_bytes.unwrap_or(CAPACITY_BYTES);
     let mut disks = Vec::from_iter(members.iter().map(|member| (member.disk(), 0)));
     while Instant::now() < end {
         for (disk, taken) in &mut disks {
             if is_greedy || *taken == 0 {
-                *taken = CAPACITY_BYTES
+                *taken = capacity
                     .saturating_sub(disk.used() + (free_mib << 20))
                     .max(*taken);
                 disk.set_foreign(*taken);
-                disk.set_capacity(CAPACITY_BYTES);
+                disk.set_capacity(capacity);
             }
         }
         sleep(REFILL_INTERVAL).await;
     }
     for (disk, _) in disks {
-        disk.set_capacity(0);
+        disk.set_foreign(0);
+        disk.set_capacity(disk_bytes.unwrap_or(0));
     }
     Ok(Outcome::Completed)
 }

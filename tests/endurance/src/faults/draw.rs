@@ -9,7 +9,7 @@ pub(super) fn one_of<T: Clone, const N: usize>(random: &mut StdRng, choices: [T;
 }
 
 /// The members in a random order, which favours the leader as the first.
-pub(super) async fn shuffled_members(activity: &mut Activity) -> [Arc<Member>; 3] {
+pub(super) async fn shuffled_members(activity: &mut Activity) -> Vec<Arc<Member>> {
     let mut members = activity.cluster.members.clone();
     members.shuffle(&mut activity.random);
     if activity.random.random_ratio(1, 4)
@@ -23,7 +23,13 @@ pub(super) async fn shuffled_members(activity: &mut Activity) -> [Arc<Member>; 3
 /// Mostly one member, because a cluster without a quorum gives the checks little to see.
 pub(super) async fn victims(activity: &mut Activity) -> Vec<Arc<Member>> {
     let count = one_of(&mut activity.random, [1, 1, 1, 1, 1, 1, 2, 3]);
-    shuffled_members(activity).await[..count].to_vec()
+    let mut members = shuffled_members(activity).await;
+    members.truncate(count);
+    members
+}
+
+pub(super) async fn victim(activity: &mut Activity) -> Arc<Member> {
+    shuffled_members(activity).await.swap_remove(0)
 }
 
 pub(super) fn names(members: &[Arc<Member>]) -> String {

@@ -10,6 +10,7 @@ use crate::activity::Kind;
 
 pub(crate) static KINDS: &[Kind] = &[
     Kind::new("kill", |it| Box::pin(processes::kill(it))),
+    Kind::new("shutdown", |it| Box::pin(processes::shut_down(it))),
     Kind::new("power-loss", |it| Box::pin(processes::cut_power(it))),
     Kind::new("pause", |it| Box::pin(processes::pause(it))),
     Kind::new("clock-step", |it| Box::pin(processes::step_clock(it))),

@@ -19,18 +19,26 @@ fn take_control(members: &[Arc<Member>]) -> Option<Vec<MutexGuard<'_, ()>>> {
 }
 
 pub(super) async fn kill(activity: &mut Activity) -> Result<Outcome> {
-    crash(activity, |_, _| {}).await
+    restart(activity, Signal::KILL, |_, _| {}).await
+}
+
+pub(super) async fn shut_down(activity: &mut Activity) -> Result<Outcome> {
+    restart(activity, Signal::TERM, |_, _| {}).await
 }
 
 pub(super) async fn cut_power(activity: &mut Activity) -> Result<Outcome> {
-    crash(activity, |member, seed| {
+    restart(activity, Signal::KILL, |member, seed| {
         block_in_place(|| member.disk().power_cut(seed))
     })
     .await
 }
 
-/// Kills members, sometimes a second time while they recover from the first.
-async fn crash(activity: &mut Activity, while_down: fn(&Member, u64)) -> Result<Outcome> {
+/// Stops and starts members, sometimes a second time while they recover from the first.
+async fn restart(
+    activity: &mut Activity,
+    signal: Signal,
+    while_down: fn(&Member, u64),
+) -> Result<Outcome> {
     let members = victims(activity).await;
     let Some(_control) = take_control(&members) else {
         return Ok(Outcome::Abandoned);
@@ -38,7 +46,7 @@ async fn crash(activity: &mut Activity, while_down: fn(&Member, u64)) -> Result<
     activity.begin(names(&members));
     let random = &mut activity.random;
     for _ in 0..one_of(random, [1, 1, 1, 2]) {
-        join_all(members.iter().map(|member| member.stop(Signal::KILL))).await;
+        join_all(members.iter().map(|member| member.stop(signal))).await;
         for member in &members {
             while_down(member, random.random());
         }

@@ -52,10 +52,10 @@ impl Prometheus {
             // The rules take one job for one cluster.
             let rules = RULES.replace("job=\"holdfast\"", &format!("job=\"{}\"", cluster.name));
             fs::write(directory.join(rules_file(cluster.name)), rules)?;
-            let targets = cluster.members.each_ref().map(|member| {
+            let targets = Vec::from_iter(cluster.members.iter().map(|member| {
                 let address = format!("127.0.0.1:{}", member.ports.metrics);
                 json!({"targets": [address], "labels": {"instance": member.name}})
-            });
+            }));
             jobs.push(json!({"job_name": cluster.name, "static_configs": targets}));
         }
         let settings = json!({

@@ -85,9 +85,10 @@ impl Observations {
             // Each time, so that a run that is still going on, or is killed, has its reports.
             journal.check("suite", self.write_reports());
         }
-        match self.world.options.no_faults {
-            true => self.check_steady_state(),
-            false => journal.note(pairs::report(&journal)),
+        if self.world.options.preset.is_steady() {
+            self.check_steady_state();
+        } else {
+            journal.note(pairs::report(&journal));
         }
     }
 
@@ -132,7 +133,7 @@ impl Observations {
             let text = format!("{state:?} {name} in {}:{text}", clusters[cluster].name);
             match state {
                 State::Pending => journal.detail(text),
-                State::Firing if !options.no_faults => journal.note(text),
+                State::Firing if !options.preset.is_steady() => journal.note(text),
                 State::Firing | State::Broken => journal.finding("alerts", text),
             }
         }
@@ -150,7 +151,7 @@ impl Observations {
     }
 
     fn check_steady_state(&self) {
-        let (journal, duration) = (&self.world.journal, self.world.options.duration);
+        let (journal, duration) = (&self.world.journal, self.world.options.duration());
         if duration < steady_state::DURATION_MIN {
             return journal.note("the steady state is not checked in less than an hour");
         }

@@ -109,7 +109,7 @@ impl Picture<'_> {
         let World {
             options, clusters, ..
         } = self.world;
-        let mut text = format!("Seed {}, {} tenants", options.seed, options.tenants);
+        let mut text = format!("Seed {}, {} tenants", options.seed, options.tenants());
         for (cluster, colour) in clusters.iter().zip(COLOURS) {
             write!(
                 text,

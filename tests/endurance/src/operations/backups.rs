@@ -1,11 +1,11 @@
-//! Rollbacks (`docs/operations/restore.md`) and restores into the other cluster
-//! (`docs/operations/lost-site.md`), both from the continuous backup.
+//! Snapshots, and the two uses of the continuous backup: rollbacks (`docs/operations/restore.md`)
+//! and restores into the other cluster (`docs/operations/lost-site.md`).
 
 use super::subject::{Claim, Subject, create_directory, items, text};
 use crate::{
     activity::{Activity, Outcome},
     retry::retry,
-    world::Cluster,
+    world::{Cluster, url},
 };
 use anyhow::{Result, ensure};
 use rand::RngExt;
@@ -15,6 +15,21 @@ use tokio::time::sleep;
 
 /// With the pause of `retry`, this is half of the interval between two uploads.
 const BACKUP_POLL_DELAY: Duration = Duration::from_secs(4);
+
+/// Saves a snapshot of one member (`docs/operations/backup.md`). The command verifies its checksum.
+pub(super) async fn save_snapshot(activity: &mut Activity) -> Result<Outcome> {
+    let cluster = activity.cluster.clone();
+    let member = &cluster.members[activity.random.random_range(0..cluster.members.len())];
+    activity.begin(&member.name);
+    let directory = create_directory(activity)?;
+    let ctl = cluster
+        .ctl()
+        .env("ETCDCTL_ENDPOINTS", url(member.ports.client));
+    let command = format!("snapshot save {}/backup.db", directory.display());
+    retry(|| ctl.run(&command)).await?;
+    fs::remove_dir_all(directory)?;
+    Ok(Outcome::Completed)
+}
 
 fn key_flag(cluster: &Cluster) -> String {
     format!("--backup-key-file=certs/{}/backup.key", cluster.name)

@@ -11,7 +11,7 @@ use holdfast_certs::new_key_line;
 use holdfast_harness::security::jwt::write_private;
 use rand::RngExt;
 use rustix::process::Signal;
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::Arc};
 
 /// A member logs one of these after it has read its TLS files.
 const LOADED_MESSAGES: [&str; 2] = [
@@ -81,6 +81,17 @@ async fn change_membership(
     .await
 }
 
+/// Moves the leadership to a random member. A fault may prevent that.
+pub(super) async fn move_leader(activity: &mut Activity) -> Result<Outcome> {
+    let cluster = activity.cluster.clone();
+    let member = &cluster.members[activity.random.random_range(0..cluster.members.len())];
+    activity.begin(&member.name);
+    let command = format!("move-leader {}", member.name);
+    Ok(Outcome::completed_if(
+        cluster.ctl().output(&command).await?.succeeded,
+    ))
+}
+
 /// Rotates the root key (`docs/operations/encryption.md`), and the keys that sign tokens
 /// (`docs/operations/users.md`).
 pub(super) async fn rotate_keys(activity: &mut Activity) -> Result<Outcome> {
@@ -131,11 +142,8 @@ pub(super) async fn replace_peer_ca(activity: &mut Activity) -> Result<Outcome> 
     let cluster = activity.cluster.clone();
     activity.begin(cluster.name);
     let new = create_directory(activity)?;
-    let hosts = cluster
-        .members
-        .each_ref()
-        .map(|it| format!("{}=127.0.0.1", it.name))
-        .join(" ");
+    let host = |member: &Arc<Member>| format!("{}=127.0.0.1", member.name);
+    let hosts = Vec::from_iter(cluster.members.iter().map(host)).join(" ");
     for command in [
         "create-ca".to_owned(),
         format!("create-peer {hosts}"),

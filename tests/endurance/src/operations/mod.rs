@@ -21,6 +21,7 @@ use crate::activity::Kind;
 
 pub(crate) static KINDS: &[Kind] = &[
     Kind::new("move", |it| Box::pin(moves::move_tenant(it))),
+    Kind::new("snapshot", |it| Box::pin(backups::save_snapshot(it))),
     Kind::new("rollback", |it| Box::pin(backups::roll_back(it))),
     Kind::new("restore", |it| {
         Box::pin(backups::restore_into_other_cluster(it))
@@ -37,5 +38,6 @@ pub(crate) static KINDS: &[Kind] = &[
     Kind::new("peer-ca", |it| Box::pin(members::replace_peer_ca(it))),
     Kind::new("keys", |it| Box::pin(members::rotate_keys(it))),
     Kind::new("backup-key", |it| Box::pin(members::change_backup_key(it))),
+    Kind::new("move-leader", |it| Box::pin(members::move_leader(it))),
     Kind::new("replace-member", |it| Box::pin(members::replace(it))),
 ];

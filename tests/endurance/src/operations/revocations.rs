@@ -64,7 +64,7 @@ impl Visitor {
 
     async fn log_in(&self) -> Result<Credential> {
         let tls = self.credential(None)?.tls;
-        let logins = self.subject.home().members.clone().map(|member| {
+        let logins = self.subject.home().members.iter().map(|member| {
             let client = lazy_client(member.ports.client, Some(tls.clone()));
             Box::pin(async move { client.authenticate(&self.name, PASSWORD).await })
         });

@@ -117,7 +117,9 @@ pub(super) async fn check_revocation<F: Future<Output = Result<Credential>>>(
     let (credential, sessions) = retry(|| async {
         let credential = obtain().await?;
         let members = subject.home().members.clone();
-        let opening = members.map(|it| credential.open_session(it.ports.client, it.name.clone()));
+        let opening = members
+            .iter()
+            .map(|it| credential.open_session(it.ports.client, it.name.clone()));
         let mut sessions = join_all(opening).await;
         if sessions.iter().any(Result::is_ok) {
             sessions.retain(Result::is_ok);

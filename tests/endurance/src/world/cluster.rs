@@ -1,4 +1,4 @@
-//! A cluster of three members, with the certificates and settings that the handbook gives it.
+//! A cluster, with the certificates and settings that the handbook gives it.
 
 use super::{
     member::{Launch, Member, Ports, url},
@@ -14,14 +14,13 @@ use holdfast_harness::{
     security::sample,
 };
 use std::{
-    array, fs,
+    fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 const NAMES: [&str; 2] = ["east", "west"];
-const SIZE: usize = 3;
 /// The latency in one direction between two zones of a region.
 const LINK_DELAY: Duration = Duration::from_millis(1);
 
@@ -45,7 +44,7 @@ const SHORT_LOG_SETTINGS: [&str; 2] = [
 pub(crate) struct Cluster {
     pub(crate) index: usize,
     pub(crate) name: &'static str,
-    pub(crate) members: [Arc<Member>; SIZE],
+    pub(crate) members: Vec<Arc<Member>>,
     pub(crate) network: Arc<Network>,
     /// The `--out` of `holdfastctl cert`. Each member reads its files from its folder in there.
     pub(crate) certificates: PathBuf,
@@ -64,7 +63,8 @@ impl Cluster {
         journal: &Arc<Journal>,
     ) -> Result<Arc<Self>> {
         let (name, out) = (NAMES[index], &options.out);
-        let names: [_; SIZE] = array::from_fn(|at| format!("{name}-{at}"));
+        let preset = options.preset;
+        let names = Vec::from_iter((0..preset.members).map(|at| format!("{name}-{at}")));
         let mut ctl = Ctl::new(journal.clone(), out.clone());
         for (variable, value) in services.bucket_variables() {
             ctl = ctl.env(variable, value);
@@ -73,15 +73,15 @@ impl Cluster {
         create_certificates(&ctl, name, &names, &certificates).await?;
 
         let network = Arc::new(Network::new());
-        let ports: [_; SIZE] = array::from_fn(|_| Ports::allocate(&network));
-        let peers: [_; SIZE] =
-            array::from_fn(|at| format!("{}={}", names[at], url(ports[at].advertised_peer)));
+        let ports = Vec::from_iter(names.iter().map(|_| Ports::allocate(&network)));
+        let peer = |at: usize| format!("{}={}", names[at], url(ports[at].advertised_peer));
+        let peers = Vec::from_iter((0..preset.members).map(peer));
         let release = if options.upgrades() {
             Release::Previous
         } else {
             Release::New
         };
-        let members = array::from_fn(|at| {
+        let members = (0..preset.members).map(|at| {
             network.set_all_links(
                 at,
                 Link {
@@ -93,14 +93,16 @@ impl Cluster {
             flags.push(format!("--initial-cluster={}", peers.join(",")));
             flags.push(format!("--encryption-key={}", services.root_key));
             flags.extend(services.provider.flags());
-            if index == 1 && !options.no_faults {
+            if index == 1 && !preset.is_steady() {
                 flags.extend(SHORT_LOG_SETTINGS.map(str::to_owned));
             }
+            flags.extend(preset.settings.iter().map(ToString::to_string));
             let variables = services.bucket_variables().into();
             let launch = Launch {
                 release,
                 flags,
                 variables,
+                disk_bytes: preset.disk_bytes,
             };
             let (network, journal) = (network.clone(), journal.clone());
             Member::new(
@@ -113,6 +115,7 @@ impl Cluster {
                 journal,
             )
         });
+        let members = members.collect();
         Ok(Arc::new(Self {
             index,
             name,
@@ -126,10 +129,7 @@ impl Cluster {
 
     /// The URLs of one port of each member, separated by commas.
     pub(crate) fn urls(&self, port: impl Fn(Ports) -> u16) -> String {
-        self.members
-            .each_ref()
-            .map(|member| url(port(member.ports)))
-            .join(",")
+        Vec::from_iter(self.members.iter().map(|member| url(port(member.ports)))).join(",")
     }
 
     pub(crate) fn backup_url(&self) -> String {
@@ -176,7 +176,7 @@ impl Cluster {
 
     /// The first member to answer that it is the leader.
     pub(crate) async fn leader(&self) -> Option<Arc<Member>> {
-        let answers = self.members.clone().map(|member| {
+        let answers = self.members.iter().cloned().map(|member| {
             Box::pin(async move {
                 let page = member.page("/metrics").await.map_err(drop)?;
                 let leads = sample(&page, "etcd_server_is_leader") == Some(1.0);

@@ -78,6 +78,8 @@ pub(super) struct Launch {
     pub(super) release: Release,
     pub(super) flags: Vec<String>,
     pub(super) variables: Vec<(&'static str, String)>,
+    /// The size of its disks, if they have a limit.
+    pub(super) disk_bytes: Option<u64>,
 }
 
 /// A member. Its replacement has the same name and ports.
@@ -107,9 +109,10 @@ struct State {
     expected_code: Option<i32>,
 }
 
-fn new_disk(directory: &Path, number: usize) -> Arc<FaultDisk> {
+fn new_disk(directory: &Path, number: usize, bytes: Option<u64>) -> Arc<FaultDisk> {
     let disk = FaultDisk::open(&directory.join(format!("disk-{number}")));
     disk.inject(&Fault::slow_sync("", SYNC_DELAY));
+    disk.set_capacity(bytes.unwrap_or(0));
     Arc::new(disk)
 }
 
@@ -126,8 +129,8 @@ impl Member {
     ) -> Arc<Self> {
         let directory = out.join(&name);
         let state = State {
+            disk: new_disk(&directory, 0, launch.disk_bytes),
             launch,
-            disk: new_disk(&directory, 0),
             replacements: 0,
             child: None,
             restart_at: None,
@@ -167,7 +170,7 @@ impl Member {
         let mut state = self.state.lock();
         let old = self.directory.join(format!("disk-{}", state.replacements));
         state.replacements += 1;
-        state.disk = new_disk(&self.directory, state.replacements);
+        state.disk = new_disk(&self.directory, state.replacements, state.launch.disk_bytes);
         Ok(fs::remove_dir_all(old)?)
     }
 
