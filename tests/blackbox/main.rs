@@ -22,8 +22,6 @@ mod benchmark;
 mod clients;
 mod cluster;
 #[cfg(feature = "all")]
-mod cluster_faults;
-#[cfg(feature = "all")]
 mod console;
 mod damage;
 mod data;

@@ -3,7 +3,7 @@
 
 mod everywhere;
 #[cfg(feature = "all")]
-mod faults;
+mod kinds;
 #[cfg(feature = "all")]
 mod moves;
 mod repair;

@@ -1,12 +1,9 @@
 //! `holdfastctl migrate` from a real etcd.
 
-use super::{
-    all_keys, ctl, ctl_of, etcd,
-    history::{Load, Watcher},
-    random, run,
-};
+use super::{all_keys, ctl, ctl_of, etcd, random, run};
 use holdfast_harness::{
     Kind, PATIENCE, Raw, Running, Server,
+    checker::{Load, Watcher},
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, outcome, require_program,
     security::Site,
@@ -88,10 +85,9 @@ async fn a_watcher_misses_no_event_during_a_migration_with_twenty_kills() {
     let (old, new) = (source.raw().await, [0, 1, 2].map(|index| target.raw(index)));
     add_history(&old).await;
     let from = old.revision().await + 1;
-    // `reference` stays on the source. `watcher` switches to the target halfway through.
-    let [reference, mut watcher] =
-        [(); 2].map(|()| Watcher::start(std::slice::from_ref(&old), from));
-    let load = Load::start(std::slice::from_ref(&old), 1_000);
+    // The load's watcher stays on the source. `watcher` switches to the target halfway through.
+    let mut watcher = Watcher::start(std::slice::from_ref(&old), from);
+    let mut load = Load::start(std::slice::from_ref(&old), 1_000).await;
     let endpoints = [0, 1, 2]
         .map(|index| target.member(index).endpoint())
         .join(",");
@@ -134,7 +130,7 @@ async fn a_watcher_misses_no_event_during_a_migration_with_twenty_kills() {
         }
     }
     running.wait_for_line("Following the source");
-    check_following(&old, &new, watcher.revision().min(reference.revision())).await;
+    check_following(&old, &new, watcher.revision().min(load.watcher.revision())).await;
     let status: Value =
         serde_json::from_str(&outcome(&mut migrate("status -w json")).unwrap()).unwrap();
     assert_eq!(status["phase"], "following", "{status}");
@@ -169,7 +165,7 @@ async fn a_watcher_misses_no_event_during_a_migration_with_twenty_kills() {
     let mut seen = watcher.through(last + 1).await;
     assert_eq!(seen.pop().unwrap().kv.unwrap().key, "first");
     assert!(
-        seen == reference.through(last).await,
+        seen == load.watcher.through(last).await,
         "the watcher saw other events than the source had"
     );
     target.kill(0);
@@ -309,7 +305,7 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
     let other = outcome(&mut migrate("finish --strip-prefix=/acme2/")).unwrap_err();
     assert!(other.contains("is importing"), "{other}");
     // Clients outside the prefix keep writing.
-    let _load = Load::start(std::slice::from_ref(&old), 100);
+    let _load = Load::start(std::slice::from_ref(&old), 100).await;
     let written = old
         .txn(always(vec![
             put("/acme2/a", "").op(),

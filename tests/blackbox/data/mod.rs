@@ -2,7 +2,6 @@
 
 mod archive;
 mod fence;
-pub(crate) mod history;
 mod import;
 #[cfg(feature = "all")]
 mod interruptions;

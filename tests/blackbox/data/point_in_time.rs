@@ -3,16 +3,17 @@
 use super::{
     all_keys,
     archive::{TENANTS, restored_platform, wait_for_revision},
-    ctl,
-    history::{Load, Watcher, Write, keys_at},
-    random,
+    ctl, random,
 };
 use holdfast_harness::{
     PATIENCE, Proxy, Route, Running,
+    checker::{Load, Write},
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, free_port, full_size, holdfast_only, http_get, outcome, require_program,
+    eventually, free_port, full_size,
+    history::History,
+    holdfast_only, http_get, outcome, require_program,
 };
-use holdfast_proto::mvccpb::Event;
+use holdfast_proto::mvccpb::KeyValue;
 use rand::RngExt;
 use std::{
     fs,
@@ -62,6 +63,10 @@ fn variables(port: u16) -> [(&'static str, String); 4] {
     ]
 }
 
+fn keys_at(history: &History, revision: i64) -> Vec<KeyValue> {
+    history.state_at(revision).into_values().collect()
+}
+
 /// The lowest and highest revision that the cluster may have had at a time.
 fn revisions_at(writes: &[Write], time: SystemTime) -> std::ops::RangeInclusive<i64> {
     let before = writes
@@ -109,19 +114,18 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         )
         .await;
     };
-    let watchers = clients.each_ref().map(|members| Watcher::start(members, 2));
     let mut loads = Vec::new();
     for (tenant, members) in clients.iter().enumerate() {
         wait_for(tenant, 1).await;
-        loads.push(Load::start(members, 100));
+        loads.push(Load::start(members, 100).await);
     }
     let (started_at, phase) = (
         this_second(),
         Duration::from_secs(if full_size() { 6 } else { 2 }),
     );
     for _ in 0..if full_size() { 5 } else { 1 } {
-        let uploaded = watchers.each_ref().map(Watcher::revision);
-        for (tenant, revision) in uploaded.into_iter().enumerate() {
+        let uploaded = Vec::from_iter(loads.iter().map(|load| load.watcher.revision()));
+        for (tenant, revision) in uploaded.iter().copied().enumerate() {
             wait_for(tenant, revision).await;
         }
         fail_store_and_leader(&mut cluster, (&proxy, port), phase).await;
@@ -134,11 +138,12 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         tokio::time::sleep(phase).await;
     }
     let (seconds, mut histories) = (started_at + 1..this_second(), Vec::new());
-    for (tenant, load) in loads.into_iter().enumerate() {
-        let writes = load.stop().await;
-        let hash = cluster.same_hash_in(tenants[tenant]).await;
-        let last = hash.header.unwrap().revision;
-        histories.push((writes, watchers[tenant].through(last).await));
+    for (tenant, mut load) in loads.into_iter().enumerate() {
+        let (writes, mut history) = (load.stop().await, History::default());
+        cluster.same_hash_in(tenants[tenant]).await;
+        let last = load.check(&clients[tenant][0]).await;
+        history.extend(load.watcher.through(last).await);
+        histories.push((writes, history));
         wait_for(tenant, last).await;
     }
     drop(cluster);
@@ -178,18 +183,21 @@ async fn fail_store_and_leader(
 async fn check_restores(
     folder: &Path,
     backup: impl Fn(&str) -> Command,
-    histories: &[(Vec<Write>, Vec<Event>)],
+    histories: &[(Vec<Write>, History)],
     seconds: std::ops::Range<u64>,
 ) {
     let (mut random, mut refused) = (random(), Vec::new());
-    for (name, (writes, events)) in TENANTS.iter().zip(histories) {
+    for (name, (writes, history)) in TENANTS.iter().zip(histories) {
         for _ in 0..RESTORES {
             let revision = random.random_range(1..=writes.last().unwrap().revision);
             let flags = format!("restore --tenant={name} --revision={revision}");
             let server = restored_platform(folder, &mut backup(&flags)).unwrap();
             let raw = server.admin().await;
             assert_eq!(raw.revision().await, revision);
-            assert!(all_keys(&raw).await == keys_at(events, revision), "{flags}");
+            assert!(
+                all_keys(&raw).await == keys_at(history, revision),
+                "{flags}"
+            );
         }
     }
     for second in seconds.clone() {
@@ -204,7 +212,7 @@ async fn check_restores(
         let Ok(server) = restored.map_err(|output| refused.push(output)) else {
             continue;
         };
-        for (raw, (writes, events)) in server.roots().await.iter().zip(histories) {
+        for (raw, (writes, history)) in server.roots().await.iter().zip(histories) {
             let possible =
                 revisions_at(writes, SystemTime::UNIX_EPOCH + Duration::from_secs(second));
             let revision = raw.revision().await;
@@ -212,7 +220,7 @@ async fn check_restores(
                 possible.contains(&revision),
                 "{at}: {revision} is not in {possible:?}"
             );
-            assert!(all_keys(raw).await == keys_at(events, revision), "{at}");
+            assert!(all_keys(raw).await == keys_at(history, revision), "{at}");
         }
     }
     // Seconds without a leader may be refused, because no member can prove their revisions. The S3

@@ -1,12 +1,11 @@
 //! Searches a workload that makes the Raft log larger than documented, using random mixtures of the
 //! requests available to a user with read access to one key.
 //!
-//! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (20). `HOLDFAST_SEED` repeats a run.
+//! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (240). `HOLDFAST_SEED` repeats a run.
 
 use super::{
     log_bytes,
     log_growth::{CHECKPOINT_TIMEOUT, LOG_BYTES_MAX},
-    random::number,
 };
 use bytes::Bytes;
 use holdfast_harness::{
@@ -158,10 +157,11 @@ async fn send_requests(raw: Raw, mixture: Mixture, seed: u64, until: Instant) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long suite faults"]
+#[ignore = "long suite attacks"]
 async fn no_mixture_of_requests_makes_the_log_longer_than_documented() {
     let disk = FaultDisk::new();
-    let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(20);
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(240);
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);

@@ -22,13 +22,9 @@ mod log_search;
 #[cfg(feature = "all")]
 mod other_disk;
 #[cfg(feature = "all")]
-mod random;
-#[cfg(feature = "all")]
 pub(crate) mod reclaiming;
 #[cfg(feature = "all")]
 mod slow_receiver;
-#[cfg(feature = "all")]
-mod small_disks;
 #[cfg(feature = "all")]
 mod thin_volume;
 

@@ -5,8 +5,8 @@ use super::{
     side::{Side, pair, pair_with, succeeds},
     traffic::Traffic,
 };
-use crate::data::history::Watcher;
 use holdfast_harness::{
+    checker::Watcher,
     cluster::{ClusterOptions, Tenant},
     holdfast_only,
     wire::{del, everything, in_groups, numbered, put, put_leased, revision},

@@ -6,38 +6,82 @@ use super::{
     backups::{Backups, restore},
     finalize, is_finalized,
 };
-use crate::cluster_faults::{Work, number, snapshots, stop_and_check_all, traffic::Kind};
 use holdfast_harness::{
-    PATIENCE,
+    Kind,
+    checker::Load,
     cluster::{Cluster, ClusterOptions},
-    eventually, holdfast_only,
+    holdfast_only,
     wire::everything,
 };
-use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::Duration;
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// How long a member is down: longer than the interval between two log cuts.
 const DOWNTIME: Duration = Duration::from_secs(4);
-/// The number of requests that are served after each step.
-const CALLS_PER_STEP: usize = 300;
+const REQUESTS_PER_SECOND: u32 = 300;
+/// The number of writes that each tenant makes after each step.
+const WRITES_PER_STEP: usize = 300;
 
-async fn serve_calls(cluster: &Cluster, work: &Work) {
+/// Checks each tenant's load after further writes. Then compacts the tenant, and adds a user.
+async fn serve_calls(cluster: &Cluster, loads: &[Load]) {
     cluster.wait_healthy().await;
-    let wanted = work.completed() + CALLS_PER_STEP;
-    let are_completed = async || (work.completed() >= wanted).then_some(());
-    eventually(3 * PATIENCE, "the members answer calls", are_completed).await;
+    for (tenant, load) in cluster.tenants().iter().zip(loads) {
+        load.wait_for_writes(WRITES_PER_STEP).await;
+        let root = cluster.client(*tenant, 0, "root");
+        let revision = load.check(&root).await;
+        root.compact(revision - 1).await.unwrap();
+        let name = format!("user-{revision}");
+        root.user_add_without_password(&name).await.unwrap();
+        root.role_add(&name).await.unwrap();
+        root.role_grant(&name, (Kind::Read, &name, ""))
+            .await
+            .unwrap();
+        root.user_grant_role(&name, &name).await.unwrap();
+    }
+}
+
+/// Checks that all members have the keys that the loads have written, and the same users and roles.
+async fn compare_members(cluster: &Cluster, loads: &[Load]) {
+    for (tenant, load) in cluster.tenants().iter().zip(loads) {
+        let mut states = Vec::new();
+        for root in cluster.clients(*tenant, "root") {
+            load.check_with_hash(&root).await;
+            let (mut users, mut roles) = (Vec::new(), Vec::new());
+            for user in root.user_list().await.unwrap() {
+                users.push((root.user_get(&user).await.unwrap(), user));
+            }
+            for role in root.role_list().await.unwrap() {
+                roles.push((root.role_get(&role).await.unwrap(), role));
+            }
+            states.push((
+                root.auth_status().await.unwrap().auth_revision,
+                users,
+                roles,
+            ));
+        }
+        assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
+    }
+}
+
+/// The number of snapshots that members have installed.
+fn snapshots(cluster: &Cluster) -> usize {
+    let lines = ALL
+        .into_iter()
+        .flat_map(|index| cluster.member(index).log().lines());
+    lines
+        .filter(|line| line.contains("\"installed a snapshot\""))
+        .count()
 }
 
 /// Each member is down until it needs a snapshot.
-async fn roll_out_slowly(release: Release, cluster: &mut Cluster, work: &Work) {
+async fn roll_out_slowly(release: Release, cluster: &mut Cluster, loads: &[Load]) {
     release.install(cluster);
     let before = snapshots(cluster);
     for index in ALL {
         cluster.terminate(index);
         tokio::time::sleep(DOWNTIME).await;
         cluster.restart(index);
-        serve_calls(cluster, work).await;
+        serve_calls(cluster, loads).await;
         eprintln!("m{index} runs the release {release:?}");
     }
     assert!(snapshots(cluster) > before, "no member got a snapshot");
@@ -47,23 +91,17 @@ async fn roll_out_slowly(release: Release, cluster: &mut Cluster, work: &Work) {
 #[ignore = "long suite upgrade"]
 async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write() {
     holdfast_only!();
-    let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
-    eprintln!("HOLDFAST_SEED={seed}");
-    let (mut random, backups) = (StdRng::seed_from_u64(seed), Backups::new());
-    let options = backups
-        .options()
-        .flag("--watch-progress-notify-interval=300ms")
-        .flag("--snapshot-count=50")
-        .short_log(10);
+    let backups = Backups::new();
+    let options = backups.options().flag("--snapshot-count=50").short_log(10);
     let mut cluster = Cluster::start(ALL.len(), Old.with(options));
     let mut restored = Cluster::start(1, Old.with(ClusterOptions::new().idle_neighbour()));
     assert!(cluster.encryption_key().is_some());
-    let mut works = Vec::new();
+    let mut loads = Vec::new();
     for tenant in cluster.tenants() {
-        works.push(Work::start(&cluster, *tenant, Kind::Kubernetes, &mut random).await);
+        loads.push(Load::start(&cluster.clients(*tenant, "root"), REQUESTS_PER_SECOND).await);
     }
     for release in [New, Old, New] {
-        roll_out_slowly(release, &mut cluster, &works[0]).await;
+        roll_out_slowly(release, &mut cluster, &loads).await;
     }
     // Before the finalization, the old release can restore the new release's backups.
     let revision = cluster.raw(0).revision().await;
@@ -79,12 +117,15 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
         ALL.into_iter().for_each(|index| cluster.kill(index));
         release.install(&mut cluster);
         cluster.restart_all(&ALL);
-        serve_calls(&cluster, &works[0]).await;
+        serve_calls(&cluster, &loads).await;
     }
     assert!(!is_finalized(&cluster, 0).await);
     finalize(&cluster, 0).await;
-    serve_calls(&cluster, &works[0]).await;
-    stop_and_check_all(works, &cluster).await;
+    serve_calls(&cluster, &loads).await;
+    for load in &mut loads {
+        load.stop().await;
+    }
+    compare_members(&cluster, &loads).await;
 
     // Leaders of both releases have written this timeline.
     let keys = cluster.raw(0).range(everything()).await.unwrap().kvs;

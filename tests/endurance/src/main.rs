@@ -1,7 +1,6 @@
 //! The endurance suite. `tests/endurance/README.md` describes a run and its checks.
 
 mod activity;
-mod checker;
 mod clients;
 mod faults;
 mod health;

@@ -1,7 +1,8 @@
 //! What clients and operations share about a tenant.
 
-use crate::{checker::Checker, journal::Journal};
+use crate::journal::Journal;
 use anyhow::Result;
+use holdfast_harness::checker::Checker;
 use holdfast_proto::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use std::{fmt::Display, mem, path::PathBuf, sync::Arc, time::Instant};

@@ -1,11 +1,11 @@
 //! A client that logs in, reconnects after errors, and reports its calls to the checker.
 
-use crate::{checker::text, tenant::Tenant, world::World};
+use crate::{tenant::Tenant, world::World};
 use anyhow::{Error, Result};
 use holdfast_certs::{Ca, LeafRequest};
 use holdfast_harness::{
     PATIENCE, Raw,
-    observed::{Operation, Outcome, Request, is_refusal, send_request},
+    checker::{Operation, Outcome, Request, send_request, text},
     security::{Dial, jwt::write_private},
     wire::get,
 };
@@ -45,7 +45,6 @@ pub(super) struct Connection {
     /// The name of the member.
     pub(super) member: String,
     cluster: usize,
-    index: usize,
     /// New calls take a new connection from then on.
     retired_at: Mutex<Instant>,
 }
@@ -153,7 +152,6 @@ impl Client {
             raw,
             member: member.name.clone(),
             cluster,
-            index,
             retired_at: Mutex::new(Instant::now() + age),
         })
     }
@@ -224,15 +222,9 @@ impl Client {
         let result = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         let outcome = match &result {
             Ok(outcome) => outcome.clone(),
-            // docs/reference/clients.md promises that these writes are not applied.
-            Err(status) if is_refusal(status) || status.message() == "etcdserver: no leader" => {
-                Outcome::Refused(status.clone())
-            }
-            Err(_) => Outcome::Unknown,
+            Err(status) => Outcome::of_error(status),
         };
         let call = Operation {
-            client: self.number,
-            member: connection.index,
             called: start.time,
             returned: Instant::now(),
             request,

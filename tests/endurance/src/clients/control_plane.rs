@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use holdfast_harness::{
-    observed::{Outcome, Request},
+    checker::{Outcome, Request},
     wire::{CompareOperand, IntoOp, b, cmp, del, get, numbered, prefix_end, random_value, txn},
 };
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};

@@ -1,10 +1,9 @@
 //! Clients that compete for a lock, and go on writing after they have lost it.
 
 use super::{client::Client, control_plane::random_put};
-use crate::checker::{LOCK_PREFIX, Observation};
 use anyhow::Result;
 use holdfast_harness::{
-    observed::{Outcome, Request},
+    checker::{LOCK_PREFIX, Observation, Outcome, Request},
     wire::{CompareOperand, IntoOp, b, cmp, del, get, put_leased, revision, txn},
 };
 use holdfast_proto::{

@@ -7,7 +7,6 @@ mod locks;
 mod watches;
 
 use crate::{
-    checker::Checker,
     retry::retry,
     tenant::{Access, Tenant},
     world::World,
@@ -19,7 +18,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_harness::{
     Kind, Raw,
     access::{binding, merging, role, spec, trusting, user},
-    observed::{Outcome, Request},
+    checker::{Checker, Outcome, Request},
     security::Dial,
     wire::{everything, in_groups, numbered, revision},
 };

@@ -4,10 +4,10 @@ use super::{
     client::{Client, Connection},
     control_plane::PODS,
 };
-use crate::checker::{Observation, text};
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_harness::{
     PATIENCE,
+    checker::{Observation, text},
     history::mod_revision,
     watch_prefix,
     wire::{b, everything, get, revision},

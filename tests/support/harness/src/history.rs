@@ -144,7 +144,7 @@ fn newest(rows: &[Row], revision: i64) -> HashSet<usize> {
 }
 
 /// Whether an event is a deletion.
-pub fn is_delete(event: &Event) -> bool {
+pub(crate) fn is_delete(event: &Event) -> bool {
     event.r#type == EventType::Delete as i32
 }
 

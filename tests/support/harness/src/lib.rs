@@ -18,6 +18,8 @@
 //! * [`AuthServer`] is a server or a shared tenant with password authentication.
 //!
 //! * [`security::Site`] is a temporary directory with a CA, for tests that choose certificates.
+//!
+//! * [`checker::Load`] sends requests while a test injects faults, and checks the responses.
 
 #![expect(
     clippy::unwrap_used,
@@ -54,12 +56,11 @@ mod users;
 mod watching;
 
 pub mod access;
+pub mod checker;
 mod clock;
 pub mod cluster;
-pub mod crash_load;
 pub mod fault_disk;
 pub mod history;
-pub mod observed;
 pub mod raft_message;
 pub mod security;
 pub mod wire;

@@ -180,6 +180,12 @@ impl Server {
         }
     }
 
+    /// Like [`Self::admin`], but the clients outlast a restart, as those of [`Self::raw`] do.
+    /// `None` if the server has no tenants.
+    pub fn reconnecting_admin(&self) -> Option<Raw> {
+        self.tenancy.as_ref().map(Tenancy::reconnecting_admin)
+    }
+
     /// gRPC clients of `root` in the tenants `default`, `inside` and `neighbour`.
     pub async fn roots(&self) -> [Raw; 3] {
         let tenancy = self.tenancy.as_ref().expect("a server with tenants");

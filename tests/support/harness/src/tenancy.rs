@@ -5,7 +5,9 @@
 //! Meanwhile the neighbour changes everything that it has, which no test may notice.
 
 use crate::{
-    PATIENCE, Raw, ServerOptions, eventually, free_port, is_reference,
+    PATIENCE, Raw, ServerOptions,
+    cluster::lazy_client,
+    eventually, free_port, is_reference,
     options::Setup,
     security::{Dial, Site},
     wire::{del_range, everything, put_leased},
@@ -86,6 +88,12 @@ impl Tenancy {
     /// A new connection of the platform's `root`.
     pub(crate) async fn admin(&self) -> Raw {
         self.dial(&self.site.ca, "root", "h2").raw().await.unwrap()
+    }
+
+    /// A client of the platform's `root` that connects at its first request, and after errors.
+    pub(crate) fn reconnecting_admin(&self) -> Raw {
+        let certificate = self.site.ca.issue(&TestLeaf::client("root")).unwrap();
+        lazy_client(self.port, Some(self.site.tls(Some(&certificate), "h2")))
     }
 
     /// A new connection of the neighbour's `root`.

@@ -75,18 +75,6 @@ impl RawWatch {
             .await;
     }
 
-    /// Sends a progress request, unless the queue is full. Fails if the stream has ended.
-    pub(crate) fn try_progress(&self) -> Result<(), ()> {
-        let union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        let request = pb::WatchRequest {
-            request_union: union,
-        };
-        match self.requests.try_send(request) {
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(()),
-            Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
-        }
-    }
-
     /// Sends a message without a request.
     pub async fn empty_frame(&self) {
         self.requests

@@ -166,15 +166,6 @@ impl Network {
         self.set_all_links(member, cut);
     }
 
-    /// Drops everything that a member sends.
-    pub fn mute(&self, member: usize) {
-        self.change(|links| {
-            for other in (0..links.len()).filter(|other| *other != member) {
-                links[member][other].cut = true;
-            }
-        });
-    }
-
     /// Drops everything that is sent to a member.
     pub fn deafen(&self, member: usize) {
         self.change(|links| {

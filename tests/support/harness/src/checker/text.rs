@@ -1,6 +1,6 @@
 //! Short descriptions of calls and events. The first bytes of a value identify it.
 
-use holdfast_harness::observed::{Operation, Outcome, Request, without_headers};
+use super::{Operation, Outcome, Request, calls::without_headers};
 use holdfast_proto::{
     etcdserverpb::{request_op::Request as Op, response_op::Response},
     mvccpb::{Event, KeyValue},
@@ -33,7 +33,7 @@ pub(super) fn keys<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> String {
 }
 
 /// A deletion has version 0. A previous value follows the new one.
-pub(crate) fn events(events: &[Event]) -> String {
+pub fn events(events: &[Event]) -> String {
     list(events, |event| keys(event.kv.iter().chain(&event.prev_kv)))
 }
 
@@ -72,7 +72,8 @@ pub(super) fn response(of: &Response) -> String {
     }
 }
 
-pub(crate) fn call(call: &Operation) -> String {
+/// The request, the outcome and the duration.
+pub fn call(call: &Operation) -> String {
     let request = match call.request.clone() {
         Request::Range(range) => operation(&Op::RequestRange(range)),
         Request::Put(put) => operation(&Op::RequestPut(put)),

@@ -1,8 +1,8 @@
-//! Checks what the clients of one tenant see, while they run.
+//! The history checker: checks what the clients of one tenant see, while they run. Black-box tests
+//! use it through [`Load`]. The endurance suite has its own clients, which call [`Checker`].
 //!
-//! The rules are those of `holdfast_harness::observed::check_order`, which needs a complete
-//! history. Revisions define the order, so no search is needed. One watch of all keys supplies the
-//! history, and everything else is compared with it:
+//! Revisions define the order of the calls, so linearizability needs no search. One watch of all
+//! keys supplies the history, and everything else is compared with it:
 //!
 //! * A call is not ordered before a revision that any client had seen when the call began.
 //! * A response is that of the model at its revision, and a write has exactly the model's events.
@@ -13,20 +13,28 @@
 //! rules hold across them. Only a rewind may leave a gap in the history, or end leases early.
 //! Responses from within a gap cannot be compared, and are counted as skipped.
 
+mod calls;
 mod history;
 mod leases;
+mod load;
+mod model;
 #[cfg(test)]
 mod tests;
-pub(crate) mod text;
+pub mod text;
+mod watcher;
 
-use anyhow::{Error, Result, anyhow, ensure};
-use bytes::Bytes;
-use history::History;
-use holdfast_harness::{
+pub use calls::{Operation, Outcome, Request, send_request};
+pub use load::{Load, Write};
+pub use watcher::Watcher;
+
+use crate::{
     history::{is_delete, mod_revision},
-    observed::{Operation, Outcome, Request, without_headers},
     wire::prefix_end,
 };
+use anyhow::{Error, Result, anyhow, ensure};
+use bytes::Bytes;
+use calls::without_headers;
+use history::History;
 use holdfast_proto::mvccpb::{Event, KeyValue};
 use leases::Leases;
 use std::{
@@ -36,11 +44,11 @@ use std::{
 };
 
 /// The prefix of the keys of the tenant's lock.
-pub(crate) const LOCK_PREFIX: &str = "/locks/leader/";
+pub const LOCK_PREFIX: &str = "/locks/leader/";
 /// How long revisions are kept for stale reads and lagging watches.
 const RETENTION: Duration = Duration::from_secs(180);
-/// A write without a response can be applied at any later time. A client pauses after each
-/// failure, so this many take longer than any fault lasts.
+/// A write without a response can be applied at any later time, so this many of the latest are
+/// kept. A client pauses after each failure, so they take longer than any fault lasts.
 const UNKNOWN_WRITES_MAX: usize = 500;
 
 /// The first number is the revision whose keys and values the tenant has got again.
@@ -55,35 +63,41 @@ enum RewindPhase {
 
 /// The start of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CallStart {
-    pub(crate) time: Instant,
+pub struct CallStart {
+    /// When the call began.
+    pub time: Instant,
     /// The highest revision that any client had seen.
     floor: i64,
 }
 
 /// What a client has learnt about a revision.
-pub(crate) enum Observation {
+pub enum Observation {
+    /// A call has a response at this revision.
     Response(Box<Operation>),
     /// These are all events with `prefix` since the revision `after`, with their previous values.
     Watched {
+        /// The prefix of the watched keys.
         prefix: &'static str,
+        /// The revision that the watch had reached before.
         after: i64,
+        /// The events of the response.
         events: Vec<Event>,
     },
     /// This key owns the lock.
     Locked(Bytes),
 }
 
+/// The checks of one tenant, with its history and the calls that are not yet explained.
 #[derive(Default)]
-pub(crate) struct Checker {
+pub struct Checker {
     /// The failed checks with their names. The caller takes them.
-    pub(crate) violations: Vec<(&'static str, Error)>,
+    pub violations: Vec<(&'static str, Error)>,
     /// How much of each kind was checked.
-    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub counts: BTreeMap<&'static str, u64>,
     /// The highest revision that any client has seen.
-    pub(crate) floor: i64,
+    pub floor: i64,
     /// The highest revision at which the tenant may be compacted.
-    pub(crate) compacted: i64,
+    pub compacted: i64,
     history: History,
     leases: Leases,
     in_flight: Vec<CallStart>,
@@ -101,7 +115,7 @@ pub(crate) struct Checker {
 
 impl Checker {
     /// Begins with all keys at `revision`.
-    pub(crate) fn new(revision: i64, kvs: Vec<KeyValue>, now: Instant) -> Self {
+    pub fn new(revision: i64, kvs: Vec<KeyValue>, now: Instant) -> Self {
         let mut history = History::default();
         history.replace(revision, kvs, now);
         Self {
@@ -112,17 +126,17 @@ impl Checker {
     }
 
     /// The last revision of the history.
-    pub(crate) fn revision(&self) -> i64 {
+    pub fn revision(&self) -> i64 {
         self.history.last()
     }
 
     /// The keys of a range at [`Self::revision`].
-    pub(crate) fn range(&self, start: &[u8], end: &[u8]) -> Vec<KeyValue> {
+    pub fn range(&self, start: &[u8], end: &[u8]) -> Vec<KeyValue> {
         self.history.range(start, end, self.revision())
     }
 
     /// Whether everything that was recorded is also checked.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.explained == self.floor && self.rewind.is_none()
     }
 
@@ -131,11 +145,12 @@ impl Checker {
             .extend(result.err().map(|error| (check, error)));
     }
 
-    pub(crate) fn count(&mut self, kind: &'static str) {
+    fn count(&mut self, kind: &'static str) {
         *self.counts.entry(kind).or_default() += 1;
     }
 
-    pub(crate) fn begin_call(&mut self, time: Instant) -> CallStart {
+    /// Call this before a request is sent. Each call must be ended.
+    pub fn begin_call(&mut self, time: Instant) -> CallStart {
         let start = CallStart {
             time,
             floor: self.floor,
@@ -145,18 +160,18 @@ impl Checker {
     }
 
     /// Ends a call that may cause each of `writes` once, at a revision that it has not named.
-    pub(crate) fn end_call_with(&mut self, start: CallStart, writes: Vec<Request>) {
+    pub fn end_call_with(&mut self, start: CallStart, writes: Vec<Request>) {
         if let Some(at) = self.in_flight.iter().position(|other| *other == start) {
             self.in_flight.swap_remove(at);
         }
         for write in writes {
             self.unknown_writes.push_front((start, write));
         }
-        self.unknown_writes.truncate(UNKNOWN_WRITES_MAX);
         self.advance();
     }
 
-    pub(crate) fn end_call(&mut self, start: CallStart, call: Operation) {
+    /// Ends a call with its outcome.
+    pub fn end_call(&mut self, start: CallStart, call: Operation) {
         if self.rewind.is_none() && start.floor >= self.stable_from {
             let result = self.leases.record(&call);
             self.report("lease", result);
@@ -194,7 +209,8 @@ impl Checker {
         self.end_call_with(start, writes);
     }
 
-    pub(crate) fn observe(&mut self, revision: i64, observation: Observation) {
+    /// Compares an observation with the history, as soon as that has reached `revision`.
+    pub fn observe(&mut self, revision: i64, observation: Observation) {
         self.floor = self.floor.max(revision);
         self.pending.entry(revision).or_default().push(observation);
         self.advance();
@@ -202,7 +218,7 @@ impl Checker {
 
     /// Appends a response of the watch of all keys, which claims to be complete up to `through`.
     /// Returns whether it is. If not, the watch must resume after [`Self::revision`].
-    pub(crate) fn extend(&mut self, events: &[Event], through: i64, now: Instant) -> bool {
+    pub fn extend(&mut self, events: &[Event], through: i64, now: Instant) -> bool {
         let after = self.revision();
         let mut revisions = events.chunk_by(|a, b| mod_revision(a) == mod_revision(b));
         let is_complete = revisions.all(|events| {
@@ -226,7 +242,7 @@ impl Checker {
     }
 
     /// Continues the history with all keys at the tenant's compacted revision.
-    pub(crate) fn skip_to(&mut self, revision: i64, kvs: Vec<KeyValue>, now: Instant) {
+    pub fn skip_to(&mut self, revision: i64, kvs: Vec<KeyValue>, now: Instant) {
         // Clients compact only revisions that the history has.
         if self.rewind.is_none() {
             let error = anyhow!(
@@ -242,17 +258,20 @@ impl Checker {
         self.advance();
     }
 
-    pub(crate) fn begin_rewind(&mut self) {
+    /// Announces a rollback or a restore.
+    pub fn begin_rewind(&mut self) {
         (self.rewind, self.rewound_at) = (Some(RewindPhase::Running), None);
         self.leases = Leases::default();
     }
 
-    pub(crate) fn end_rewind(&mut self, target: i64, now: Instant) {
+    /// Says that the tenant has the keys of the revision `target` again.
+    pub fn end_rewind(&mut self, target: i64, now: Instant) {
         self.rewind = Some(RewindPhase::Ended(target, now));
     }
 
-    /// Forgets what is checked and older than [`RETENTION`].
-    pub(crate) fn prune(&mut self, now: Instant) {
+    /// Forgets what is checked and older than three minutes, and the oldest unanswered writes.
+    pub fn prune(&mut self, now: Instant) {
+        self.unknown_writes.truncate(UNKNOWN_WRITES_MAX);
         let mut checked = self.history.revisions.range(..=self.explained);
         if let Some((&first, old)) = checked.rfind(|(_, old)| old.seen_at + RETENTION < now) {
             self.leases.prune(old.seen_at);

@@ -1,10 +1,11 @@
 //! The recent revisions of a tenant, as a watch of all its keys has reported them.
 
-use bytes::Bytes;
-use holdfast_harness::{
-    history::is_delete,
-    observed::{Model, Request, covers},
+use super::{
+    Request,
+    model::{Model, covers},
 };
+use crate::history::is_delete;
+use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::request_op::Request as Op,
     mvccpb::{Event, KeyValue},

@@ -1,14 +1,12 @@
-//! Records the calls of clients with their start and end times.
+//! The calls of clients with their start and end times.
 
 use crate::Raw;
 use holdfast_proto::etcdserverpb as pb;
-use std::{
-    sync::{Arc, Mutex},
-    time::{Duration, Instant},
-};
+use pb::response_op::Response;
+use std::time::Instant;
 use tonic::{Code, Status};
 
-/// A request whose effects are unambiguous: each value is written by only one call.
+/// A request of a client.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// KV.Range.
@@ -49,13 +47,20 @@ pub enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// The outcome of a call that has failed with `status`.
+    pub fn of_error(status: &Status) -> Self {
+        if is_refusal(status) {
+            Self::Refused(status.clone())
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
 /// A recorded call.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// The client that sent it.
-    pub client: usize,
-    /// The member that received it.
-    pub member: usize,
     /// The start time.
     pub called: Instant,
     /// The time of the response or of the timeout.
@@ -68,7 +73,7 @@ pub struct Operation {
 
 impl Operation {
     /// The revision of the response, and whether the call created that revision.
-    pub fn position(&self) -> Option<(i64, bool)> {
+    pub(super) fn position(&self) -> Option<(i64, bool)> {
         let at =
             |header: &Option<pb::ResponseHeader>| header.as_ref().map(|header| header.revision);
         match &self.outcome {
@@ -81,13 +86,12 @@ impl Operation {
     }
 
     /// Whether the response may be stale.
-    pub fn is_local(&self) -> bool {
+    pub(super) fn is_local(&self) -> bool {
         matches!(&self.request, Request::Range(range) if range.serializable)
     }
 }
 
 fn wrote(result: &pb::TxnResponse) -> bool {
-    use pb::response_op::Response;
     result
         .responses
         .iter()
@@ -99,52 +103,7 @@ fn wrote(result: &pb::TxnResponse) -> bool {
         })
 }
 
-/// Sends and records calls. Clones share the record.
-#[derive(Clone, Default)]
-pub struct Recorder(Arc<Mutex<Vec<Operation>>>);
-
-impl Recorder {
-    /// Sends a request and waits at most `limit` for the response.
-    pub async fn call(
-        &self,
-        client: usize,
-        (member, raw): (usize, &Raw),
-        request: Request,
-        limit: Duration,
-    ) -> Outcome {
-        let called = Instant::now();
-        let response = tokio::time::timeout(limit, send_request(raw, request.clone())).await;
-        let outcome = match response {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(status)) if is_refusal(&status) => Outcome::Refused(status),
-            Ok(Err(_)) | Err(_) => Outcome::Unknown,
-        };
-        let operation = Operation {
-            client,
-            member,
-            called,
-            returned: Instant::now(),
-            request,
-            outcome: outcome.clone(),
-        };
-        self.0.lock().expect("no panic with it").push(operation);
-        outcome
-    }
-
-    /// All calls so far.
-    pub fn operations(&self) -> Vec<Operation> {
-        self.0.lock().expect("no panic with it").clone()
-    }
-
-    /// Number of calls with a response.
-    pub fn completed(&self) -> usize {
-        let operations = self.0.lock().expect("no panic with it");
-        let completed = |operation: &&Operation| !matches!(operation.outcome, Outcome::Unknown);
-        operations.iter().filter(completed).count()
-    }
-}
-
-/// Sends a request without recording it.
+/// Sends a request once.
 pub async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status> {
     Ok(match request {
         Request::Range(request) => Outcome::Range(raw.range(request).await?),
@@ -161,7 +120,7 @@ pub async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status
 }
 
 /// Whether the error guarantees that the request has no effect, now or later.
-pub fn is_refusal(status: &Status) -> bool {
+fn is_refusal(status: &Status) -> bool {
     let codes = [
         Code::InvalidArgument,
         Code::OutOfRange,
@@ -171,5 +130,33 @@ pub fn is_refusal(status: &Status) -> bool {
         Code::Unauthenticated,
         Code::ResourceExhausted,
     ];
-    codes.contains(&status.code()) && status.message().starts_with("etcdserver: ")
+    // docs/reference/clients.md promises that a write without a leader is not applied.
+    status.message() == "etcdserver: no leader"
+        || (codes.contains(&status.code()) && status.message().starts_with("etcdserver: "))
+}
+
+/// A response without its headers.
+pub(super) fn without_headers(outcome: &Outcome) -> Option<Response> {
+    fn strip(response: &mut Response) {
+        match response {
+            Response::ResponseRange(range) => range.header = None,
+            Response::ResponsePut(put) => put.header = None,
+            Response::ResponseDeleteRange(delete) => delete.header = None,
+            Response::ResponseTxn(txn) => {
+                txn.header = None;
+                for response in &mut txn.responses {
+                    strip(response.response.as_mut().expect("a response"));
+                }
+            }
+        }
+    }
+    let mut response = match outcome.clone() {
+        Outcome::Range(range) => Response::ResponseRange(range),
+        Outcome::Put(put) => Response::ResponsePut(put),
+        Outcome::Delete(delete) => Response::ResponseDeleteRange(delete),
+        Outcome::Txn(txn) => Response::ResponseTxn(txn),
+        _ => return None,
+    };
+    strip(&mut response);
+    Some(response)
 }

@@ -16,20 +16,20 @@ use std::{cmp::Ordering, collections::BTreeMap, ops::Bound};
 
 /// All keys of a store at one revision.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
+pub(super) struct Model {
     keys: BTreeMap<Bytes, KeyValue>,
 }
 
 /// The effect of a request on a model: its events and its response.
-pub struct Effect {
+pub(super) struct Effect {
     /// The events, without previous values.
-    pub events: Vec<Event>,
+    pub(super) events: Vec<Event>,
     /// The response without headers, unless the request is about a lease.
-    pub response: Option<Response>,
+    pub(super) response: Option<Response>,
 }
 
 /// Whether `key` is in the range that a request names.
-pub fn covers(start: &[u8], end: &[u8], key: &[u8]) -> bool {
+pub(super) fn covers(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         b"" => key == start,
         b"\0" => key >= start,
@@ -46,7 +46,7 @@ impl FromIterator<KeyValue> for Model {
 
 impl Model {
     /// Applies the events of one revision.
-    pub fn apply(&mut self, events: &[Event]) {
+    pub(super) fn apply(&mut self, events: &[Event]) {
         for event in events {
             let kv = event.kv.clone().expect("an event has a key");
             if is_delete(event) {
@@ -57,19 +57,9 @@ impl Model {
         }
     }
 
-    /// The current value of a key.
-    pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
-        self.keys.get(key)
-    }
-
     /// The keys attached to a lease.
-    pub(super) fn leased(&self, lease: i64) -> impl Iterator<Item = &KeyValue> {
+    fn leased(&self, lease: i64) -> impl Iterator<Item = &KeyValue> {
         self.keys.values().filter(move |kv| kv.lease == lease)
-    }
-
-    /// All keys in order.
-    pub fn all(&self) -> impl Iterator<Item = &KeyValue> {
-        self.keys.values()
     }
 
     fn within<'a>(&'a self, start: &'a [u8], end: &'a [u8]) -> impl Iterator<Item = &'a KeyValue> {
@@ -81,7 +71,7 @@ impl Model {
     }
 
     /// The response to a range request in key order, without its header.
-    pub fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
+    fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let found: Vec<_> = self.within(&request.key, &request.range_end).collect();
         let count = found.len();
@@ -105,7 +95,7 @@ impl Model {
 
     /// The effect of a request that is executed at `revision` on this state. Leases are not
     /// checked.
-    pub fn effect(&self, request: &Request, revision: i64) -> Effect {
+    pub(super) fn effect(&self, request: &Request, revision: i64) -> Effect {
         let op = match request.clone() {
             Request::Range(range) => Op::RequestRange(range),
             Request::Put(put) => Op::RequestPut(put),

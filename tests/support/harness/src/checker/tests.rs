@@ -1,8 +1,5 @@
-use super::*;
-use holdfast_harness::{
-    observed::Model,
-    wire::{IntoOp, b, exists, get, put, put_leased, txn},
-};
+use super::{model::Model, *};
+use crate::wire::{IntoOp, b, exists, get, put, put_leased, txn};
 use holdfast_proto::etcdserverpb::{self as pb, response_op::Response};
 
 const LOCK: &str = "/locks/leader/7";
@@ -59,8 +56,6 @@ impl Store {
         let start = self.checker.begin_call(self.now);
         let outcome = server(self);
         let call = Operation {
-            client: 0,
-            member: 0,
             called: start.time,
             returned: self.now,
             request,

@@ -1,7 +1,7 @@
 //! Checks that leases last as long as their grants and renewals have promised.
 
+use super::{Operation, Outcome, Request};
 use anyhow::{Result, bail};
-use holdfast_harness::observed::{Operation, Outcome, Request};
 use std::{
     collections::HashMap,
     time::{Duration, Instant},
@@ -35,9 +35,9 @@ impl Leases {
                 Ok(())
             }
             (Request::Renew(id), Outcome::Lease(..=0)) => self.record_end(*id, call.returned),
-            (Request::Renew(id), Outcome::Lease(ttl)) => {
-                self.update(*id, |lease| lease.promised_until = until(*ttl))
-            }
+            (Request::Renew(id), Outcome::Lease(ttl)) => self.update(*id, |lease| {
+                lease.promised_until = lease.promised_until.max(until(*ttl))
+            }),
             (Request::Put(put), Outcome::Refused(status)) if status.code() == Code::NotFound => {
                 self.record_end(put.lease, call.returned)
             }
