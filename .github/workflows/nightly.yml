@@ -18,8 +18,8 @@ jobs:
       - uses: ./.github/actions/prepare
       - run: cargo xtask advisories
 
-  # Each group of suites gets its own job.
-  groups:
+  # Each suite gets its own job.
+  list:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     outputs:
@@ -32,15 +32,15 @@ jobs:
       - id: list
         shell: bash
         run: |
-          names=$(cargo xtask list | jq -Rnc '[inputs | scan("^[^/ ]+")] | unique')
+          names=$(cargo xtask list | jq -Rnc '[inputs | scan("^[^ ]+")]')
           echo "names=$names" >>"$GITHUB_OUTPUT"
 
   suites:
-    needs: groups
+    needs: list
     strategy:
       fail-fast: false
       matrix:
-        group: ${{ fromJSON(needs.groups.outputs.names) }}
+        suite: ${{ fromJSON(needs.list.outputs.names) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     # The tests install Debian packages, create namespaces, and mount overlays in /tmp.
@@ -48,7 +48,7 @@ jobs:
       image: rust:1-bookworm
       options: --privileged --init --volume /tmp
     env:
-      GROUP: ${{ matrix.group }}
+      SUITE: ${{ matrix.suite }}
       # These two save disk space.
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "false"
@@ -56,10 +56,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The suites `upgrade` and `kubernetes/operator` build the commit of the previous release.
+          # The suites `upgrade` and `kubernetes` build the commit of the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: cargo xtask suite "$GROUP"
+      - run: cargo xtask suite "$SUITE"
 
   compose:
     runs-on: ubuntu-24.04

@@ -8,7 +8,7 @@ use_release() {
     release=$1 chart=$repository/deploy/helm/holdfast release_flags=()
     [[ $1 != current ]] || return 0
     [[ -e $previous_programs || -e $work/programs/previous ]] ||
-        fail "the previous release is missing: set HOLDFAST_PREVIOUS_BIN, or run the suite kubernetes/operator"
+        fail "the previous release is missing: set HOLDFAST_PREVIOUS_BIN, or run the suite kubernetes"
     chart=$previous_chart release_flags=(--set image.tag=previous)
 }
 apply_crds() { kubectl apply --server-side --force-conflicts -f "$chart/crds"; }

@@ -8,7 +8,8 @@
 //
 //	go run . -endpoints https://127.0.0.1:2379 -cacert ca.crt -user app-{n} -password secret-{n}
 //
-// HOLDFAST_TEST_SERVER=/usr/bin/etcd cargo xtask suite clients/go runs the whole test with etcd.
+// HOLDFAST_TEST_SERVER=/usr/bin/etcd cargo xtask suite clients --only go:: runs the whole test
+// with etcd.
 package main
 
 import (

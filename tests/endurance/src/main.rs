@@ -99,7 +99,7 @@ async fn run(world: &Arc<World>) -> Result<()> {
     let upgrade = async {
         if options.upgrades() {
             upgrade::run(world).await;
-            // If faults have delayed the upgrade, the finalized clusters still get their share of time.
+            // If faults have delayed the upgrade, the finalized clusters still get their time.
             sleep(options.duration() / 2).await;
         }
     };

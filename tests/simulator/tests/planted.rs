@@ -1,5 +1,5 @@
 //! Enables each known defect and checks that the simulator detects it:
-//! `cargo xtask suite faults/planted`.
+//! `cargo xtask suite planted --only simulator`.
 
 use holdfast_simulator::{fleet, run};
 use holdfast_storage::planted::{DEFECTS, Defect, MOVE_DEFECTS, plant};

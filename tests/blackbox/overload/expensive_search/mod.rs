@@ -1,7 +1,7 @@
 //! Searches the single request that delays other tenants the most, among known candidates and
 //! random requests. Requests that are cheap alone are also sent many times at once.
 //!
-//! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (6; 600 with
+//! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (60; 600 with
 //! `HOLDFAST_FULL=1`). From a minute on, all messages of empty fields are tried instead of a sixth.
 //! `HOLDFAST_SEED` repeats the random choices.
 
@@ -419,7 +419,7 @@ async fn writes_with_old_reads_or_large_leases_delay_no_other_tenant() {
 #[ignore = "long suite attacks"]
 async fn no_single_request_delays_other_tenants() {
     holdfast_only!();
-    let seconds = number("HOLDFAST_SEARCH_SECONDS").unwrap_or(if full_size() { 600 } else { 6 });
+    let seconds = number("HOLDFAST_SEARCH_SECONDS").unwrap_or(if full_size() { 600 } else { 60 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
 

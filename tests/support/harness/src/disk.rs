@@ -86,18 +86,10 @@ impl SmallDisk {
 
     /// Uses up all free space.
     pub fn fill(&self) {
-        let mut file = fs::File::create(self.ballast()).expect("a file on the small disk");
+        let mut file =
+            fs::File::create(self.folder.path().join("ballast")).expect("a file on the small disk");
         let piece = vec![0_u8; 64 * 1024];
         while file.write_all(&piece).is_ok() {}
-    }
-
-    /// Frees the space used by [`Self::fill`].
-    pub fn remove_ballast(&self) {
-        fs::remove_file(self.ballast()).expect("the ballast can be removed");
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.folder.path().join("ballast")
     }
 }
 

@@ -44,22 +44,6 @@ impl History {
         self.events.last().map_or(1, mod_revision)
     }
 
-    /// All events.
-    pub fn events(&self) -> &[Event] {
-        &self.events
-    }
-
-    /// The events of one revision, in order.
-    pub fn at(&self, revision: i64) -> &[Event] {
-        let start = self
-            .events
-            .partition_point(|event| mod_revision(event) < revision);
-        let end = self
-            .events
-            .partition_point(|event| mod_revision(event) <= revision);
-        &self.events[start..end]
-    }
-
     /// All keys and values at `revision`.
     pub fn state_at(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
         let mut state = BTreeMap::new();

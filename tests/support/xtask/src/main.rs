@@ -18,7 +18,7 @@ use std::{
     process::{Command, ExitCode},
     time::Instant,
 };
-use suites::{Action, SUITES, Suite};
+use suites::{Part, SUITES, Suite};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -30,8 +30,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   build              build all programs: also the operator, the benchmark and the endurance suite
   test [ARGUMENT...] `cargo test` for what it does not build by itself, such as all black-box tests
   tier2 [FILTER...]  run the tests of tier 2, or those whose names contain a FILTER
-  list               list the long suites
-  suite NAME...      run long suites: one (faults/cluster), a group (faults), or all";
+  list               list the long suites with their parts
+  suite NAME... [--only TEXT]
+                     run long suites, or `all`; with --only, just the parts whose line in
+                     `list` contains TEXT";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -54,11 +56,11 @@ fn main() -> ExitCode {
         ["test", arguments @ ..] => extra_tests().and_then(|mut tests| run(tests.args(arguments))),
         ["tier2", filters @ ..] => run_tier_2(filters),
         ["list"] => {
-            let line = |suite: &Suite| format!("{:<24}{}\n", suite.name, suite.about);
-            print!("{}", SUITES.iter().map(line).collect::<String>());
+            SUITES.iter().for_each(print_suite);
             Ok(())
         }
-        ["suite", names @ ..] if !names.is_empty() => run_suites(names),
+        ["suite", names @ .., "--only", text] if !names.is_empty() => run_suites(names, text),
+        ["suite", names @ ..] if !names.is_empty() => run_suites(names, ""),
         _ => Err(USAGE.into()),
     };
     if let Err(error) = result {
@@ -93,6 +95,12 @@ fn extra_tests() -> Result<Command> {
 fn run_tier_2(filters: &[&str]) -> Result {
     tools::install([&tools::NEXTEST].into_iter().chain(tools::TIER_2))?;
     let (server, mut results) = (server()?, Vec::new());
+    // A filter may match in only one of the commands below, so each of them accepts no match.
+    for filter in filters {
+        if !nextest::is_in_tier_2(filter)? {
+            return Err(format!("no test of tier 2 has {filter} in its name").into());
+        }
+    }
     for packages in [Packages::Default, Packages::Extra] {
         let mut ignored = nextest::tier_2(packages);
         if !filters.is_empty() {
@@ -124,54 +132,69 @@ fn selection_of_tier_1() -> Result<Vec<String>> {
     Ok(names.map(str::to_owned).collect())
 }
 
-/// Runs all selected suites, also after one has failed.
-fn run_suites(names: &[&str]) -> Result {
+fn print_suite(suite: &Suite) {
+    println!("{:<12}{}", suite.name, suite.about);
+    for part in suite.parts {
+        println!("{:14}{part}", "");
+    }
+}
+
+/// Runs those parts of the named suites that contain `text`, also after one has failed.
+fn run_suites(names: &[&str], text: &str) -> Result {
+    let is_named = |suite: &Suite, name: &str| name == "all" || name == suite.name;
     for name in names {
-        if !SUITES.iter().any(|suite| suite.is_selected_by(name)) {
+        if !SUITES.iter().any(|suite| is_named(suite, name)) {
             return Err(format!("no suite is named {name}: see `cargo xtask list`").into());
         }
     }
-    let is_selected = |suite: &&Suite| names.iter().any(|name| suite.is_selected_by(name));
-    let (mut summary, mut failed) = (String::new(), Vec::new());
+    let (mut summary, mut failed) = (String::new(), String::new());
+    let is_selected = |suite: &&Suite| names.iter().any(|name| is_named(suite, name));
     for suite in SUITES.iter().filter(is_selected) {
-        println!("\n=== {}: {}", suite.name, suite.about);
-        let started_at = Instant::now();
-        if let Err(error) = run_suite(suite) {
-            eprintln!("{error}");
-            failed.push(suite.name);
+        for part in suite
+            .parts
+            .iter()
+            .filter(|part| part.to_string().contains(text))
+        {
+            let (title, started_at) = (format!("{}: {part}", suite.name), Instant::now());
+            println!("\n=== {title}");
+            if let Err(error) = run_part(suite, part) {
+                eprintln!("{error}");
+                failed += &format!("\n{title}");
+            }
+            summary += &format!("{:5} s  {title}\n", started_at.elapsed().as_secs());
         }
-        summary += &format!("{:5} s  {}\n", started_at.elapsed().as_secs(), suite.name);
+    }
+    if summary.is_empty() {
+        return Err(format!("no part of these suites has {text}: see `cargo xtask list`").into());
     }
     println!("\n{summary}");
     if !failed.is_empty() {
-        return Err(format!("=== FAILED: {}", failed.join(" ")).into());
+        return Err(format!("=== FAILED:{failed}").into());
     }
-    println!("=== all of these suites passed");
+    println!("=== all of these parts passed");
     Ok(())
 }
 
-fn run_suite(suite: &Suite) -> Result {
+fn run_part(suite: &Suite, part: &Part) -> Result {
     tools::install(suite.tools.iter().copied().flatten())?;
     let server = server()?;
-    let mut tests = match suite.action {
-        Action::Ignored(tests) => nextest::ignored(tests)?,
-        Action::Repeat(tests) => nextest::repeated(tests)?,
-        Action::Upgrade(tests) => nextest::of_all_tiers(tests)?,
-        Action::Script(line) | Action::UpgradeScript(line) => {
+    let mut tests = match *part {
+        Part::Ignored(tests) => nextest::ignored(tests)?,
+        Part::FullSize(tests) => nextest::repeated(tests)?,
+        Part::Upgrade(tests) => nextest::of_all_tiers(tests)?,
+        Part::Script(line) | Part::UpgradeScript(line) => {
             let ctl = server.with_file_name("holdfastctl");
             let mut script = command(line);
             script.env("HOLDFAST", &server).env("HOLDFASTCTL", ctl);
             script
         }
     };
-    if matches!(suite.action, Action::Upgrade(_) | Action::UpgradeScript(_)) {
+    if matches!(part, Part::Upgrade(_) | Part::UpgradeScript(_)) {
         tests.envs([releases::variable()?]);
     }
-    tests.envs(
-        suite
-            .variable
-            .filter(|(name, _)| env::var_os(name).is_none()),
-    );
+    if matches!(part, Part::FullSize(_)) {
+        tests.env("HOLDFAST_FULL", "1");
+    }
     run(tests.env("HOLDFAST_BIN", server))
 }
 

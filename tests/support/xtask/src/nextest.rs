@@ -4,19 +4,39 @@ use crate::{
     Result,
     packages::Packages,
     process::{command, output},
-    suites::{Action, MANUAL_TESTS, SUITES, Tests},
+    suites::{MANUAL_TESTS, Part, SUITES, Tests},
     tools,
 };
 use std::process::Command;
 
+const LIST: &str = "list --cargo-quiet --message-format=oneline";
+
 /// The ignored tests of `packages`, except those of long suites and the manual ones.
 pub(crate) fn tier_2(packages: Packages) -> Command {
-    let filter = match packages {
+    nextest("run", packages, "only", &tier_2_filter(packages))
+}
+
+fn tier_2_filter(packages: Packages) -> String {
+    match packages {
         // Both builds have black-box tests, and the other one has all of them.
         Packages::Default => format!("not package(=holdfast-tests) & {}", tiers_1_and_2()),
         Packages::Extra => tiers_1_and_2(),
-    };
-    nextest("run", packages, "only", &filter)
+    }
+}
+
+/// Whether `cargo xtask tier2` has a test whose name contains `text`.
+pub(crate) fn is_in_tier_2(text: &str) -> Result<bool> {
+    let ignored = |packages| nextest(LIST, packages, "only", &tier_2_filter(packages));
+    for mut list in [
+        nextest(LIST, Packages::Extra, "default", "all()"),
+        ignored(Packages::Extra),
+        ignored(Packages::Default),
+    ] {
+        if !output(list.arg(text))?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The ignored ones among `tests`.
@@ -42,12 +62,7 @@ fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     let packages = Packages::containing(tests.package);
     for prefixes in tests.prefixes.split(' ') {
         let filter = format!("{} & {within}", filterset(Tests { prefixes, ..tests }));
-        let mut list = nextest(
-            "list --cargo-quiet --message-format=oneline",
-            packages,
-            ignored,
-            &filter,
-        );
+        let mut list = nextest(LIST, packages, ignored, &filter);
         if output(&mut list)?.is_empty() {
             let package = tests.package;
             return Err(
@@ -66,9 +81,10 @@ fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
 
 /// The filter for all tests that are neither in tier 3 nor manual.
 fn tiers_1_and_2() -> String {
-    let tier_3 = SUITES.iter().filter_map(|suite| match suite.action {
-        Action::Ignored(tests) | Action::Upgrade(tests) => Some(tests),
-        Action::Repeat(_) | Action::Script(_) | Action::UpgradeScript(_) => None,
+    let parts = SUITES.iter().flat_map(|suite| suite.parts);
+    let tier_3 = parts.filter_map(|part| match *part {
+        Part::Ignored(tests) | Part::Upgrade(tests) => Some(tests),
+        Part::FullSize(_) | Part::Script(_) | Part::UpgradeScript(_) => None,
     });
     let others: Vec<_> = tier_3
         .chain(MANUAL_TESTS.iter().copied())
