@@ -17,9 +17,9 @@ const LAYERS: &[&[&str]] = &[
     &["tests"],
 ];
 
-/// The only crate that lower layers may use against the order of [`LAYERS`], and only for their
+/// The only crates that lower layers may use against the order of [`LAYERS`], and only for their
 /// tests.
-const DOUBLES: &str = "doubles";
+const TEST_SUPPORT: [&str; 2] = ["doubles", "model"];
 
 /// Maximum visible top-level folders, so that a reader can tell them apart.
 const FOLDERS_MAX: usize = 14;
@@ -42,7 +42,7 @@ const ARROWS: &[&str] = &[
     // storage/
     "backup: auth config doubles kms proto runtime state storage",
     "kms: certs config runtime",
-    "state: auth doubles runtime storage",
+    "state: auth doubles model runtime storage",
     "storage: doubles runtime",
     // cluster/
     "consensus: doubles runtime storage",
@@ -68,6 +68,7 @@ const ARROWS: &[&str] = &[
     "fuzz: api auth backup certs config connections consensus doubles harness http2 login peer \
      proto simulator state storage",
     "harness: certs doubles proto",
+    "model: auth state storage",
     "simulator: auth backup consensus doubles proto replica state storage",
     "tests: certs client config doubles harness kms proto simulator storage",
     "xtask:",
@@ -187,7 +188,7 @@ fn crates_use_only_their_own_folder_and_lower_layers() {
         let (folder, layer) = layer_of(text(package, "manifest_path"));
         for used in workspace_dependencies(package) {
             let (used_folder, used_layer) = layer_of(text(used, "path"));
-            let is_exempt = short_name(used) == DOUBLES && is_dev_dependency(used);
+            let is_exempt = TEST_SUPPORT.contains(&short_name(used)) && is_dev_dependency(used);
             if used_folder != folder && used_layer >= layer && !is_exempt {
                 wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
             }

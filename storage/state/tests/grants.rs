@@ -1,12 +1,12 @@
 //! Callers see and change only what they were granted at that position in the log. The test checks
 //! the responses and the written rows, not the requests.
 
-use crate::model::{AuthModel, all_keys};
 use crate::node::{NOW, Node};
 use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, put, range};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind, Policy, Verb};
+use holdfast_model::{AuthModel, all_keys};
 use holdfast_state::request::{Op, Range, Txn};
 use holdfast_state::{
     Command, CommandResponse, Outcome, RangeResponse, StepResponse, TxnResponse, validate_put,

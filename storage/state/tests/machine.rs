@@ -1,11 +1,11 @@
 //! The state machine against a model of one etcd per tenant, with restarts, pruning, two tenants,
 //! and callers whose permissions change between commands.
 
-use crate::model::Model;
 use crate::node::{NOW, Node, TENANTS, row_bytes};
 use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, range, revision};
 use holdfast_auth::{Caller, Denied};
+use holdfast_model::Model;
 use holdfast_state::request::{Op, Range, Txn};
 use holdfast_state::{
     Command, CommandResponse, LeaseUse, Outcome, Refusal, TokenKeyRecord, validate_put,

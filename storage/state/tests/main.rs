@@ -25,7 +25,6 @@ mod machine_cases;
 mod members;
 mod members_forced;
 mod membership;
-mod model;
 mod moves;
 mod node;
 mod owners;

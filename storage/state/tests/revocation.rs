@@ -1,12 +1,12 @@
 //! Watches end where their callers lose the permission: no later event is delivered, for any
 //! interleaving.
 
-use crate::model::all_keys;
 use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::keys;
 use crate::world::{World, delete, put, put_of, watch};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
+use holdfast_model::all_keys;
 use holdfast_state::Command;
 use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::watch::{Message, WatchRequest};

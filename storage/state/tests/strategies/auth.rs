@@ -1,10 +1,10 @@
 //! Random users, roles, permissions and callers. There are few of each, so that they collide.
 
 use super::keys;
-use crate::model::AuthModel;
 use holdfast_auth::{
     AuthChange, Caller, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId,
 };
+use holdfast_model::AuthModel;
 use holdfast_state::Command;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -6,11 +6,11 @@ mod seen;
 mod sink;
 mod stream;
 
-use crate::model::{AuthModel, Model};
 use applier::{Applier, Entry, Gap, PlannedAction};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_doubles::MemoryStore;
+use holdfast_model::{AuthModel, Model};
 use holdfast_state::request::{DeleteRange, Put};
 use holdfast_state::watch::{Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest};
 use holdfast_state::{Command, Machine, MachineOptions, Tenant};

@@ -1,8 +1,8 @@
 //! A watch from the view of its client, and the events that it must get.
 
 use super::{Gap, Oracle, encode, main_of};
-use crate::model::Model;
 use holdfast_auth::{Caller, Denied};
+use holdfast_model::Model;
 use holdfast_state::watch::{WatchRequest, denial_reason};
 use std::collections::HashSet;
 

@@ -3,9 +3,9 @@
 use super::seen::ObservedWatch;
 use super::sink::Sink;
 use super::{FRAGMENT_BYTES, Oracle, WATCHES_PER_STREAM, main_of};
-use crate::model::AuthModel;
 use bytes::Bytes;
 use holdfast_auth::Caller;
+use holdfast_model::AuthModel;
 use holdfast_state::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

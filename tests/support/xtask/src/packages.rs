@@ -16,6 +16,7 @@ const EXTRA_PACKAGES: &[&str] = &[
     "holdfast-endurance",
     "holdfast-fuzz",
     "holdfast-harness",
+    "holdfast-model",
     "holdfast-operator",
     "holdfast-simulator",
     "holdfast-tests",

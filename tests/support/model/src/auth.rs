@@ -24,7 +24,7 @@ const NAMED: [&[u8]; 11] = [
 
 /// Each named key and its direct successor. Checking these is as good as checking all possible
 /// keys.
-pub(crate) fn all_keys() -> impl Iterator<Item = Bytes> {
+pub fn all_keys() -> impl Iterator<Item = Bytes> {
     let behind = |key: &[u8]| Bytes::from([key, &[0]].concat());
     NAMED
         .into_iter()
@@ -32,34 +32,34 @@ pub(crate) fn all_keys() -> impl Iterator<Item = Bytes> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct UserModel {
-    pub(crate) id: u64,
+pub struct UserModel {
+    pub id: u64,
     /// The auth revision of the last change of the user's password or roles.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// The auth revision of the last change of the user's password.
-    pub(crate) credential: u64,
-    pub(crate) roles: BTreeSet<String>,
+    pub credential: u64,
+    pub roles: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct AuthModel {
-    pub(crate) enabled: bool,
-    pub(crate) revision: u64,
+pub struct AuthModel {
+    pub enabled: bool,
+    pub revision: u64,
     /// Older tokens are invalid.
-    pub(crate) tokens_since: u64,
-    pub(crate) users: BTreeMap<String, UserModel>,
-    pub(crate) roles: BTreeMap<String, Vec<Permission>>,
+    pub tokens_since: u64,
+    pub users: BTreeMap<String, UserModel>,
+    pub roles: BTreeMap<String, Vec<Permission>>,
 }
 
 /// An authenticated caller.
-pub(crate) struct ModelCaller {
-    pub(crate) admin: bool,
-    pub(crate) name: Option<String>,
+pub struct ModelCaller {
+    pub admin: bool,
+    pub name: Option<String>,
     permissions: Vec<Permission>,
 }
 
 impl ModelCaller {
-    pub(crate) fn may(&self, verb: Verb, key: &[u8]) -> bool {
+    pub fn may(&self, verb: Verb, key: &[u8]) -> bool {
         self.admin
             || self.permissions.iter().any(|permission| {
                 let kind = match permission.kind {
@@ -71,14 +71,14 @@ impl ModelCaller {
             })
     }
 
-    pub(crate) fn may_all(&self, verb: Verb, keys: &KeyRange) -> bool {
+    pub fn may_all(&self, verb: Verb, keys: &KeyRange) -> bool {
         let mut inside = all_keys().filter(|key| keys.contains(key));
         self.admin || inside.all(|key| self.may(verb, &key))
     }
 }
 
 impl AuthModel {
-    pub(crate) fn new() -> AuthModel {
+    pub fn new() -> AuthModel {
         AuthModel {
             enabled: false,
             revision: 1,
@@ -90,7 +90,7 @@ impl AuthModel {
 
     /// Resolves a caller to its permissions. With `stream`, the caller continues an open stream,
     /// whose token survives a change of the user's roles.
-    pub(crate) fn who(&self, caller: &Caller, stream: bool) -> Result<ModelCaller, Denied> {
+    pub fn who(&self, caller: &Caller, stream: bool) -> Result<ModelCaller, Denied> {
         let mut who = ModelCaller {
             admin: true,
             name: None,
@@ -133,7 +133,7 @@ impl AuthModel {
         Ok(who)
     }
 
-    pub(crate) fn may_watch(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
+    pub fn may_watch(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
         if self.who(caller, true)?.may_all(Verb::Read, keys) {
             Ok(())
         } else {
@@ -142,7 +142,7 @@ impl AuthModel {
     }
 
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
-    pub(crate) fn apply(&mut self, change: &AuthChange) -> Result<(), AuthError> {
+    pub fn apply(&mut self, change: &AuthChange) -> Result<(), AuthError> {
         let next = self.revision + 1;
         match change {
             AuthChange::Enable => {
@@ -257,7 +257,7 @@ impl AuthModel {
     }
 
     /// The caller that a new connection of the user would have now.
-    pub(crate) fn user(&self, name: &str, with_token: bool) -> Option<Caller> {
+    pub fn user(&self, name: &str, with_token: bool) -> Option<Caller> {
         let user = self.users.get(name)?;
         Some(Caller::User {
             id: UserId(user.id),
@@ -266,7 +266,7 @@ impl AuthModel {
     }
 
     /// The epochs in a new token for the user.
-    pub(crate) fn epochs(&self, user: &UserModel) -> TokenEpochs {
+    pub fn epochs(&self, user: &UserModel) -> TokenEpochs {
         TokenEpochs {
             epoch: user.epoch.max(self.tokens_since),
             credential: user.credential.max(self.tokens_since),

@@ -4,8 +4,7 @@
 mod auth;
 mod permission;
 
-#[allow(unused_imports, reason = "each test uses a part of it")]
-pub(crate) use auth::{AuthModel, all_keys};
+pub use auth::{AuthModel, ModelCaller, UserModel, all_keys};
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
@@ -20,27 +19,27 @@ use holdfast_storage::{Revision, Row};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
-pub(crate) struct Model {
-    pub(crate) revision: i64,
-    pub(crate) compacted: i64,
+pub struct Model {
+    pub revision: i64,
+    pub compacted: i64,
     /// All rows ever written, in order.
-    pub(crate) rows: Vec<Row>,
+    pub rows: Vec<Row>,
     /// Every revision that was compacted.
-    pub(crate) marks: BTreeSet<i64>,
+    pub marks: BTreeSet<i64>,
     /// The TTL of each lease, by its id.
-    pub(crate) leases: BTreeMap<i64, i64>,
+    pub leases: BTreeMap<i64, i64>,
     /// The owners of the leases that have one.
-    pub(crate) owners: BTreeMap<i64, Bytes>,
-    pub(crate) alarms: BTreeSet<Alarm>,
-    pub(crate) auth: AuthModel,
+    pub owners: BTreeMap<i64, Bytes>,
+    pub alarms: BTreeSet<Alarm>,
+    pub auth: AuthModel,
     /// Whether leases belong to their creators.
-    pub(crate) lease_ownership: bool,
+    pub lease_ownership: bool,
 }
 
 type State<'a> = BTreeMap<&'a [u8], &'a Row>;
 
 impl Model {
-    pub(crate) fn new() -> Model {
+    pub fn new() -> Model {
         Model {
             revision: 1,
             compacted: -1,
@@ -55,7 +54,7 @@ impl Model {
     }
 
     /// The keys that exist at revision `at`.
-    pub(crate) fn at(&self, at: i64) -> State<'_> {
+    pub fn at(&self, at: i64) -> State<'_> {
         let mut state = State::new();
         for row in self.rows.iter().filter(|row| row.revision.main <= at) {
             if row.tombstone {
@@ -67,11 +66,11 @@ impl Model {
         state
     }
 
-    pub(crate) fn now(&self) -> State<'_> {
+    pub fn now(&self) -> State<'_> {
         self.at(i64::MAX)
     }
 
-    pub(crate) fn attached(&self, lease: i64) -> Vec<Vec<u8>> {
+    pub fn attached(&self, lease: i64) -> Vec<Vec<u8>> {
         let state = self.now();
         let with_lease = state.values().filter(|row| row.lease == lease);
         with_lease.map(|row| row.key.to_vec()).collect()
@@ -79,7 +78,7 @@ impl Model {
 
     /// The rows that must be kept after the compaction (docs/internals/etcd-behaviour.md §3.6), in
     /// key order, each key's oldest first.
-    pub(crate) fn kept(&self, until: i64) -> Vec<&Row> {
+    pub fn kept(&self, until: i64) -> Vec<&Row> {
         let mut kept: Vec<&Row> = Vec::new();
         for row in self.rows.iter().filter(|row| row.revision.main <= until) {
             let replaced = self.rows.iter().any(|other| {
@@ -97,12 +96,12 @@ impl Model {
     }
 
     /// Applies a command of the server itself.
-    pub(crate) fn apply(&mut self, command: &Command) -> Outcome {
+    pub fn apply(&mut self, command: &Command) -> Outcome {
         self.apply_by(&Caller::Server, command)
     }
 
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
-    pub(crate) fn apply_by(&mut self, caller: &Caller, command: &Command) -> Outcome {
+    pub fn apply_by(&mut self, caller: &Caller, command: &Command) -> Outcome {
         self.permit(caller, command)?;
         let raised = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
         let about_alarms = matches!(
@@ -306,7 +305,7 @@ impl Model {
     }
 
     /// A range outside of a transaction.
-    pub(crate) fn range(&self, range: &Range) -> Result<RangeResponse, Refusal> {
+    pub fn range(&self, range: &Range) -> Result<RangeResponse, Refusal> {
         if range.revision > self.revision {
             return Err(Refusal::FutureRevision);
         }
@@ -316,7 +315,7 @@ impl Model {
         Ok(self.read(range))
     }
 
-    pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Refusal> {
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Refusal> {
         let choice = self.choose(txn);
         self.check(txn, &choice)?;
         let steps = choice.arm(txn).iter().map(|op| match op {

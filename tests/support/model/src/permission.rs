@@ -74,13 +74,7 @@ impl Model {
             })
     }
 
-    pub(crate) fn may_lease(
-        &self,
-        who: &ModelCaller,
-        caller: &Caller,
-        id: i64,
-        usage: LeaseUse,
-    ) -> bool {
+    pub fn may_lease(&self, who: &ModelCaller, caller: &Caller, id: i64, usage: LeaseUse) -> bool {
         if who.admin || !self.leases.contains_key(&id) {
             return true;
         }
@@ -102,7 +96,7 @@ impl Model {
     }
 
     /// The leases that a caller may list, in the order of their ids.
-    pub(crate) fn visible_leases(&self, caller: &Caller) -> Result<Vec<i64>, Denied> {
+    pub fn visible_leases(&self, caller: &Caller) -> Result<Vec<i64>, Denied> {
         let who = self.auth.who(caller, false)?;
         let mut visible = Vec::new();
         for id in self.leases.keys() {
