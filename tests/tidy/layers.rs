@@ -38,7 +38,7 @@ const ARROWS: &[&str] = &[
     "config: runtime",
     // auth/
     "audit: runtime",
-    "auth: runtime",
+    "auth: model runtime",
     // storage/
     "backup: auth config doubles kms proto runtime state storage",
     "kms: certs config runtime",

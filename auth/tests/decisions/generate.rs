@@ -1,14 +1,19 @@
 //! Generates random changes, callers and requests from one seed.
 
-use super::model::{ALPHABET, KEY_LETTERS_MAX, Model};
 use super::{OwnedRequiredRole, Request};
 use holdfast_auth::{
     AuthChange, Caller, KeyRange, PasswordHash, Permission, PermissionKind, Policy, TokenEpochs,
     UserId, Verb,
 };
+use holdfast_model::AuthModel;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
+
+/// Letters of the keys in ranges, including the smallest and the greatest byte.
+const ALPHABET: [u8; 4] = [0, b'a', b'b', 0xff];
+/// Maximum letters of a key.
+const KEY_LETTERS_MAX: usize = 3;
 
 const USERS: [&str; 5] = ["root", "ada", "bob", "cleo", "dan"];
 const ROLES: [&str; 6] = ["root", "r1", "r2", "r3", "r4", "r5"];
@@ -33,7 +38,7 @@ pub(crate) enum Step {
 
 impl Step {
     /// The change that this step means in the state of `model`.
-    pub(crate) fn make(self, model: &Model) -> AuthChange {
+    pub(crate) fn make(self, model: &AuthModel) -> AuthChange {
         match self {
             Step::Change(change) => change,
             Step::Revoke(role, permission) => {
@@ -45,10 +50,9 @@ impl Step {
                 let Some((name, held)) = roles.get(role % roles.len().max(1)) else {
                     return AuthChange::Disable;
                 };
-                let (start, end) = held.keys().nth(permission % held.len()).unwrap().clone();
                 AuthChange::RoleRevokePermission {
                     role: name.to_string(),
-                    keys: KeyRange::from_pair(start.into(), end.into()),
+                    keys: held[permission % held.len()].keys.clone(),
                 }
             }
             Step::Upgrade(user, now, password) => {
@@ -259,7 +263,7 @@ impl Generator {
 
     /// Usually an existing user, with a certificate or a mostly fresh token. Sometimes the ID of a
     /// deleted user.
-    pub(crate) fn caller(&mut self, model: &Model) -> Caller {
+    pub(crate) fn caller(&mut self, model: &AuthModel) -> Caller {
         match self.random.random_range(0..100) {
             0..2 => Caller::Server,
             2..5 => Caller::Anonymous,
@@ -278,7 +282,9 @@ impl Generator {
                     Some(user) if self.chance(97) => user.id,
                     _ => self.random.random_range(0..model.revision + 2),
                 };
-                let (epoch, credential) = known.map_or((2, 2), |user| model.epochs(user));
+                let (epoch, credential) = known
+                    .map(|user| model.epochs(user))
+                    .map_or((2, 2), |now| (now.epoch, now.credential));
                 let token = self.chance(60).then(|| TokenEpochs {
                     epoch: epoch - u64::from(self.chance(4)),
                     credential: credential - u64::from(self.chance(4)),

@@ -1,17 +1,17 @@
 //! Compares authorization with a simple model, for random histories of users and roles and random
-//! requests. The model has no intervals: it checks each key separately. Both wrong grants and wrong
-//! refusals are detected.
+//! requests. The model merges no ranges: it checks single keys. Both wrong grants and wrong refusals
+//! are detected.
 //!
 //! Keys are words of up to three letters from a small alphabet, so that ranges often meet, overlap
 //! or leave gaps of one key. `HOLDFAST_SEED` repeats a run; a failure prints it.
 
+mod expected;
 mod generate;
-mod model;
 mod records;
 
 use generate::Generator;
 use holdfast_auth::{Affected, AuthState, KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
-use model::{KeyUniverse, Model};
+use holdfast_model::AuthModel;
 use rand::RngExt;
 use std::env;
 
@@ -79,12 +79,11 @@ struct DecisionCounts {
 fn every_decision_matches_a_model_that_checks_each_key() {
     let seed = seed();
     println!("HOLDFAST_SEED={seed}");
-    let mut universe = KeyUniverse::new();
     let mut generator = Generator::new(seed);
     let mut counts = DecisionCounts::default();
     let decisions = crate::quick_or_full(120_000, 1_200_000);
     while counts.decisions < decisions {
-        history(seed, &mut generator, &mut universe, &mut counts);
+        history(seed, &mut generator, &mut counts);
     }
     println!("{counts:?}");
     // Check the coverage: each kind of decision must have occurred often.
@@ -101,14 +100,9 @@ fn every_decision_matches_a_model_that_checks_each_key() {
 
 /// Applies one random history to the state and to the model. After each change, compares the
 /// results, the states, and a number of random decisions.
-fn history(
-    seed: u64,
-    generator: &mut Generator,
-    universe: &mut KeyUniverse,
-    counts: &mut DecisionCounts,
-) {
+fn history(seed: u64, generator: &mut Generator, counts: &mut DecisionCounts) {
     let mut state = AuthState::new().of_platform();
-    let mut model = Model::new();
+    let mut model = AuthModel::default();
     let mut changes = generator.initial_steps();
     changes.extend((0..CHANGES_PER_HISTORY).map(|_| generator.random_step()));
     for step in changes {
@@ -124,7 +118,7 @@ fn history(
         model.compare(&state);
         if let Ok(applied) = outcome {
             let affected = affected_of(&applied.affected);
-            let expected = before.affected_by_becoming(&model);
+            let expected = expected::affected(&before, &model);
             assert_eq!(affected, expected, "HOLDFAST_SEED={seed}: {change:?}");
         }
         // With authentication off, few decisions are of interest.
@@ -134,7 +128,7 @@ fn history(
             4
         };
         for _ in 0..decisions {
-            decision(seed, generator, universe, counts, &state, &model);
+            decision(seed, generator, counts, &state, &model);
         }
     }
 }
@@ -143,15 +137,14 @@ fn history(
 fn decision(
     seed: u64,
     generator: &mut Generator,
-    universe: &mut KeyUniverse,
     counts: &mut DecisionCounts,
     state: &AuthState,
-    model: &Model,
+    model: &AuthModel,
 ) {
     let caller = generator.caller(model);
     let policy = generator.policy();
     let request = generator.request(0);
-    let expected = model.decide(universe, &caller, policy, &request);
+    let expected = expected::decide(model, &caller, policy, &request);
     let decided = state.authorize(&caller, policy, &request);
     assert_eq!(
         decided.as_ref().err(),
@@ -163,9 +156,9 @@ fn decision(
     }
     counts.decisions += 1;
     counts.with_auth_enabled += u64::from(model.enabled);
-    let mut required_access = Vec::new();
-    (&&request).required_access(&mut |verb, keys| required_access.push((verb, keys.clone())));
-    if let Some(roles) = model.plain_roles_of(&caller)
+    let required_access = expected::flat(&request);
+    if let Ok(who) = model.who(&caller, false)
+        && !who.admin
         && policy == Some(Policy::KeyScoped)
         && request.required_role.is_none()
         && required_access.iter().any(|(_, keys)| !keys.is_empty())
@@ -174,7 +167,7 @@ fn decision(
             Ok(()) => {
                 counts.granted_by_roles += 1;
                 let single = |(verb, keys): &(Verb, KeyRange)| {
-                    model.one_permission_covers(universe, &roles, *verb, keys)
+                    expected::one_permission_covers(&who, *verb, keys)
                 };
                 counts.granted_together += u64::from(!required_access.iter().all(single));
             }
@@ -187,7 +180,7 @@ fn decision(
         .and_then(|access| access.permits(Policy::KeyScoped, &&request));
     assert_eq!(
         stream,
-        model.decide_stream(universe, &caller, &request),
+        expected::decide_stream(model, &caller, &request),
         "HOLDFAST_SEED={seed}: stream of {caller:?} {request:?} in {model:?}"
     );
 }

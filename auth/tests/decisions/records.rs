@@ -2,9 +2,9 @@
 //! and damage is detected.
 
 use super::generate::Generator;
-use super::model::Model;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, RecordChange, RecordError};
+use holdfast_model::AuthModel;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ fn written(seed: u64, changes: usize) -> (AuthState, Records) {
     let mut steps = generator.initial_steps();
     steps.extend((0..changes).map(|_| generator.random_step()));
     steps.truncate(changes);
-    let (mut state, mut model, mut records) = (AuthState::new(), Model::new(), Records::new());
+    let (mut state, mut model, mut records) =
+        (AuthState::new(), AuthModel::default(), Records::new());
     for step in steps {
         let change = step.make(&model);
         // The model is needed only to choose existing permissions and users.

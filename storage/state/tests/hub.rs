@@ -1,13 +1,12 @@
 //! The hub, driven step by step over a real machine: what each watch gets, for any interleaving.
 
 use crate::world::{World, delete, put, put_of, span, watch};
-use holdfast_auth::{Caller, KeyRange};
+use holdfast_auth::KeyRange;
 use holdfast_state::Command;
 use holdfast_state::request::{DeleteRange, Op, Txn};
 use holdfast_state::watch::{
     CancelReason, DeliveryKind, Event, Inbox, Message, Transaction, WatchRequest,
 };
-use holdfast_storage::lease::Millis;
 use holdfast_storage::{Row, TenantId};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -415,16 +414,7 @@ fn a_flooded_inbox_loses_no_event() {
             let entry: Vec<_> = (0..400)
                 .map(|m| put(["a", "b", "c", "x"][m % 4], format!("{n} {m}")))
                 .collect();
-            // The naive model is too slow for this many.
-            let mut bytes = Vec::new();
-            for command in &entry {
-                command.encode(TenantId::DEFAULT, &Caller::Server, &mut bytes);
-            }
-            let position = world.next_position();
-            world
-                .machine()
-                .apply(position, bytes.into(), Millis(0), &mut Vec::new())
-                .unwrap();
+            world.apply(&entry);
         }
     };
     flood(&mut world);
@@ -436,10 +426,8 @@ fn a_flooded_inbox_loses_no_event() {
     // Messages that are in the queue during the flood are processed after it.
     world.create(0, watch(KeyRange::Point("a".into())));
     world.inbox().push(Message::Progress { stream });
-    world.sync_model();
     world.step();
     flood(&mut world);
-    world.sync_model();
     world.check_all();
     let seen: Vec<usize> = world.streams[1]
         .watches

@@ -2,9 +2,9 @@
 //! and callers whose permissions change between commands.
 
 use crate::node::{NOW, Node, TENANTS, row_bytes};
-use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
+use crate::strategies::auth::{CallerChoice, auth_change, set_up, who, wide_set_up};
 use crate::strategies::{LEASES, command, compare, range, revision};
-use holdfast_auth::{Caller, Denied};
+use holdfast_auth::{Caller, Denied, KeyRange, Policy};
 use holdfast_model::Model;
 use holdfast_state::request::{Op, Range, Txn};
 use holdfast_state::{
@@ -18,20 +18,18 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::BTreeMap;
 
+/// The policy of the RPCs that read keys.
+const POLICY: Option<Policy> = Some(Policy::KeyScoped);
+
 /// etcd's checksum of its table: `key`, then each row's key and encoded value. Rows at or below the
 /// compacted revision count only if they are still the newest of their key at `until`, unless no
 /// key exists there (as in etcd 3.7.1).
 fn crc_of(model: &Model, until: i64) -> u32 {
-    let at_mark = model.at(model.compacted);
-    let at_until = model.at(until);
-    let newest = |state: &BTreeMap<&[u8], &Row>, row: &Row| {
-        state
-            .get(row.key.as_ref())
-            .is_some_and(|other| other.revision == row.revision)
-    };
+    let is_empty = model.select(&KeyRange::All, until).is_empty();
+    let is_newest = |row: &Row, at| model.get(&row.key, at) == Some(row);
     let counts = |row: &&Row| {
         row.revision.main > model.compacted
-            || newest(&at_mark, row) && (at_until.is_empty() || newest(&at_until, row))
+            || is_newest(row, model.compacted) && (is_empty || is_newest(row, until))
     };
     let rows = model.rows.iter().filter(|row| row.revision.main <= until);
     rows.filter(counts)
@@ -92,7 +90,10 @@ fn check_state(node: &Node, id: TenantId, model: &Model) {
     let tenant = node.tenant(id);
     assert_eq!(tenant.revision(), model.revision);
     assert_eq!(tenant.compacted(), model.compacted);
-    assert_eq!(tenant.keys(), model.now().len());
+    assert_eq!(
+        tenant.keys(),
+        model.select(&KeyRange::All, model.revision).len()
+    );
     assert_eq!(
         tenant.alarms.list(),
         model.alarms.iter().copied().collect::<Vec<_>>()
@@ -113,26 +114,7 @@ fn check_state(node: &Node, id: TenantId, model: &Model) {
 fn check_auth(node: &Node, id: TenantId, model: &Model) {
     let tenant = node.tenant(id);
     let state = tenant.auth().clone();
-    assert_eq!(state.is_enabled(), model.auth.enabled);
-    assert_eq!(state.revision(), model.auth.revision);
-    assert!(state.users().len() == model.auth.users.len());
-    for (user, (name, expected)) in state.users().zip(&model.auth.users) {
-        let found = (user.id.0, user.epoch, user.credential);
-        assert_eq!(*user.name, **name);
-        assert_eq!(found, (expected.id, expected.epoch, expected.credential));
-        assert!(
-            user.roles
-                .iter()
-                .map(|role| &**role)
-                .eq(expected.roles.iter())
-        );
-    }
-    assert!(state.roles().len() == model.auth.roles.len());
-    for ((name, role), (expected, permissions)) in state.roles().zip(&model.auth.roles) {
-        assert_eq!(name, expected);
-        assert_eq!(role.permissions().len(), permissions.len());
-        assert!(role.permissions().all(|held| permissions.contains(held)));
-    }
+    model.auth.compare(&state);
     let external = Caller::External {
         subject: "ext".into(),
         roles: ["r1".into(), "r2".into()].into(),
@@ -190,8 +172,9 @@ fn check_auth(node: &Node, id: TenantId, model: &Model) {
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Vec<(usize, CallerChoice, Command)>),
-    Read(usize, Range),
-    ReadTxn(usize, Txn),
+    /// A read, and a caller whose permission for it is checked.
+    Read(usize, CallerChoice, Range),
+    ReadTxn(usize, CallerChoice, Txn),
     Hash(usize, i64),
     Persist,
     Checkpoint,
@@ -214,8 +197,8 @@ fn step() -> impl Strategy<Value = Step> {
     });
     prop_oneof![
         16 => vec((tenant(), who(), any_command()), 1..8).prop_map(Step::Apply),
-        12 => (tenant(), range()).prop_map(|(tenant, range)| Step::Read(tenant, range)),
-        4 => (tenant(), reads).prop_map(|(tenant, txn)| Step::ReadTxn(tenant, txn)),
+        12 => (tenant(), who(), range()).prop_map(|(at, who, range)| Step::Read(at, who, range)),
+        4 => (tenant(), who(), reads).prop_map(|(at, who, txn)| Step::ReadTxn(at, who, txn)),
         2 => (tenant(), revision()).prop_map(|(tenant, revision)| Step::Hash(tenant, revision)),
         3 => Just(Step::Persist),
         1 => Just(Step::Checkpoint),
@@ -322,7 +305,7 @@ type HeldSnapshot = (usize, Snapshot, Model);
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
 fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
     let mut node = Node::with_lease_ownership(lease_ownership);
-    let mut models = TENANTS.map(|_| Model::new());
+    let mut models = TENANTS.map(|_| Model::default());
     let mut token_keys = TokenKeys::new();
     for (at, commands) in set_up.iter().enumerate() {
         models[at].lease_ownership = lease_ownership;
@@ -361,19 +344,28 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
                     assert_eq!(outcome, expected, "{caller:?}: {command:?}");
                 }
             }
-            Step::Read(at, mut range) => {
+            Step::Read(at, who, mut range) => {
                 range.revision = near(range.revision, &models[at]);
                 let tenants = node.machine().tenants().clone();
                 let tenant = node.tenant(TENANTS[at]);
+                let caller = who.resolve(&models[at].auth);
+                let decided = tenant.auth().authorize(&caller, POLICY, range.clone());
+                let expected = models[at].auth.who(&caller, false);
+                let expected = expected.and_then(|who| who.permit_read(&range.keys));
+                assert_eq!(decided.map(drop), expected, "{caller:?}: {range:?}");
                 let found = tenants.range(&tenant, &range);
                 assert_eq!(found, models[at].range(&range), "{range:?}");
                 if let Some((at, snapshot, model)) = &held {
                     check_held(&node, TENANTS[*at], snapshot, model, &range, &models[*at]);
                 }
             }
-            Step::ReadTxn(at, txn) => {
+            Step::ReadTxn(at, who, txn) => {
+                let (tenant, caller) = (node.tenant(TENANTS[at]), who.resolve(&models[at].auth));
+                let decided = tenant.auth().authorize(&caller, POLICY, txn.clone());
+                let expected = models[at].permit(&caller, &Command::Txn(txn.clone()));
+                assert_eq!(decided.map(drop), expected, "{caller:?}: {txn:?}");
                 let tenants = node.machine().tenants().clone();
-                let found = tenants.read_txn(&node.tenant(TENANTS[at]), &txn, u64::MAX);
+                let found = tenants.read_txn(&tenant, &txn, u64::MAX);
                 assert_eq!(found, models[at].read_txn(&txn), "{txn:?}");
             }
             Step::Hash(at, revision) => {
@@ -421,7 +413,7 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
     for (id, model) in TENANTS.iter().zip(&models) {
         check_state(&node, *id, model);
         while !node.prune(*id, 3, true) {}
-        let kept = model.kept(i64::MAX);
+        let kept = model.kept();
         assert_eq!(
             node.tenant(*id).size_bytes(),
             kept.iter().copied().map(row_bytes).sum::<u64>()
@@ -432,7 +424,7 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
     node.restart();
     for (id, model) in TENANTS.iter().zip(&models) {
         check_state(&node, *id, model);
-        let kept = model.kept(i64::MAX);
+        let kept = model.kept();
         assert_eq!(
             node.tenant(*id).size_bytes(),
             kept.iter().copied().map(row_bytes).sum::<u64>()
@@ -448,9 +440,7 @@ fn check_rows(node: &Node, id: TenantId, expected: &[&Row]) {
         .scan(id, Revision::first(0), i64::MAX)
         .map(|row| row.unwrap())
         .collect();
-    let mut expected: Vec<Row> = expected.iter().map(|row| (*row).clone()).collect();
-    expected.sort_by_key(|row| row.revision);
-    assert_eq!(found, expected);
+    assert_eq!(Vec::from_iter(&found), expected);
 }
 
 /// Checks that a snapshot returns the state at its creation, or reports that what it needs was
@@ -477,7 +467,7 @@ fn check_held(
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: crate::quick_or_full(16, 64),
+        cases: crate::quick_or_full(32, 128),
         rng_seed: RngSeed::Fixed(20_261_120),
         failure_persistence: None,
         max_shrink_iters: 400,
@@ -487,8 +477,8 @@ proptest! {
     #[test]
     fn every_response_matches_a_model_of_one_etcd_per_tenant(
         lease_ownership in any::<bool>(),
-        first in prop_oneof![1 => Just(vec![]), 3 => set_up()],
-        second in prop_oneof![1 => Just(vec![]), 1 => set_up()],
+        first in prop_oneof![1 => Just(vec![]), 2 => set_up(), 2 => wide_set_up()],
+        second in prop_oneof![2 => Just(vec![]), 1 => set_up(), 1 => wide_set_up()],
         steps in vec(step(), 30..150),
     ) {
         run(lease_ownership, [first, second], steps);

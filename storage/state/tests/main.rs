@@ -9,7 +9,6 @@ mod alarms;
 mod backlogs;
 mod concurrent;
 mod entry_limits;
-mod grants;
 mod group;
 mod hash_of_followers;
 mod hub;

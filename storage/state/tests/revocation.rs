@@ -6,7 +6,6 @@ use crate::strategies::keys;
 use crate::world::{World, delete, put, put_of, watch};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
-use holdfast_model::all_keys;
 use holdfast_state::Command;
 use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::watch::{Message, WatchRequest};
@@ -163,9 +162,10 @@ fn withdraw_permission(
     how: u8,
 ) -> Vec<(Caller, Command)> {
     let auth = &world.model.auth;
-    let Some(key) = all_keys().find(|key| keys.contains(key)) else {
+    if keys.is_empty() {
         return vec![(Caller::Server, put("d", "it watches nothing"))];
-    };
+    }
+    let (key, _) = keys.to_pair();
     let change = Command::Put(Put {
         key,
         ..put_of("", "v")

@@ -44,7 +44,7 @@ pub(crate) struct Node {
     /// Tenants with rows that were removed from the index, but not from the store. Rows must be
     /// removed in order, so no more may follow before a restart.
     pub(crate) undropped: Vec<TenantId>,
-    pub(crate) lease_ownership: bool,
+    lease_ownership: bool,
 }
 
 impl Node {

@@ -2,7 +2,7 @@
 
 use super::keys;
 use holdfast_auth::{
-    AuthChange, Caller, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId,
+    AuthChange, Caller, KeyRange, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId,
 };
 use holdfast_model::AuthModel;
 use holdfast_state::Command;
@@ -96,6 +96,36 @@ pub(crate) fn set_up() -> impl Strategy<Value = Vec<Command>> {
         changes.push(AuthChange::Enable);
         changes.into_iter().map(Command::Auth).collect()
     })
+}
+
+/// Like [`set_up`], with permissions that are wide enough for most commands to succeed.
+pub(crate) fn wide_set_up() -> impl Strategy<Value = Vec<Command>> {
+    let span = |role: &str, start: &'static str, end: &'static str, kind| {
+        let keys = KeyRange::Span {
+            start: start.into(),
+            end: end.into(),
+        };
+        AuthChange::RoleGrantPermission {
+            role: role.into(),
+            permission: Some(Permission { keys, kind }),
+        }
+    };
+    let holds = |user: &str, role: &str| AuthChange::UserGrantRole {
+        user: user.into(),
+        role: role.into(),
+    };
+    let wide = [
+        span("r1", "a", "b", PermissionKind::ReadWrite),
+        span("r2", "b", "d", PermissionKind::ReadWrite),
+        span("r3", "aa", "c", PermissionKind::Read),
+        holds("ann", "r1"),
+        holds("ann", "r2"),
+        holds("bob", "r2"),
+        holds("cid", "r3"),
+        holds("cid", "r1"),
+    ]
+    .map(Command::Auth);
+    set_up().prop_map(move |first| [&first[..], &wide].concat())
 }
 
 /// A caller that is resolved once the state is known.

@@ -68,7 +68,7 @@ impl Applier {
         }
     }
 
-    pub(crate) fn next_position(&self) -> LogPosition {
+    fn next_position(&self) -> LogPosition {
         LogPosition {
             index: self.index.fetch_add(1, Ordering::SeqCst) + 1,
             term: 1,

@@ -15,7 +15,7 @@ use holdfast_state::request::{DeleteRange, Put};
 use holdfast_state::watch::{Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest};
 use holdfast_state::{Command, Machine, MachineOptions, Tenant};
 use holdfast_storage::lease::Millis;
-use holdfast_storage::{LogPosition, Row, TenantId};
+use holdfast_storage::{Row, TenantId};
 use parking_lot::{Mutex, MutexGuard};
 use sink::{Sink, SinkState};
 use std::collections::{HashMap, VecDeque};
@@ -149,7 +149,7 @@ impl World {
             tenant: tenants.get(TenantId::DEFAULT).unwrap(),
             applier,
             model: Oracle {
-                model: Model::new(),
+                model: Model::default(),
                 auth_log: Vec::new(),
                 gaps: Vec::new(),
                 moved: false,
@@ -175,10 +175,6 @@ impl World {
 
     pub(crate) fn machine(&self) -> MutexGuard<'_, Machine> {
         self.applier.machine.lock()
-    }
-
-    pub(crate) fn next_position(&self) -> LogPosition {
-        self.applier.next_position()
     }
 
     pub(crate) fn open(&mut self) {
@@ -425,16 +421,5 @@ impl World {
         for _ in 0..10 {
             self.step();
         }
-    }
-
-    /// Reads rows from the store that were written without the model.
-    pub(crate) fn sync_model(&mut self) {
-        let store = self.applier.tenants.store().clone();
-        let first = holdfast_storage::Revision::first(0);
-        self.model.rows = store
-            .scan(TenantId::DEFAULT, first, i64::MAX)
-            .map(|row| row.unwrap())
-            .collect();
-        self.model.revision = self.tenant.revision();
     }
 }

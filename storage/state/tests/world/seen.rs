@@ -97,14 +97,7 @@ impl ObservedWatch {
                 })
         })
         .map(|(at, row)| {
-            // As it was before the transaction; a creation replaces nothing.
-            let created = !row.tombstone && row.create_revision == row.revision.main;
-            let before = model.rows[..at]
-                .iter()
-                .rev()
-                .find(|other| other.key == row.key && other.revision.main < row.revision.main);
-            let before = before.filter(|other| !other.tombstone && !created);
-            let before = before.filter(|_| self.request.previous);
+            let before = model.replaced_by(row).filter(|_| self.request.previous);
             let plain = String::from_utf8(encode(row, None).to_vec()).unwrap();
             let full =
                 before.map(|before| String::from_utf8(encode(row, Some(before)).to_vec()).unwrap());

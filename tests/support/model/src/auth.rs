@@ -1,65 +1,56 @@
-//! A simple model of users and roles: a range is checked key by key, and permission by permission.
+//! Users, roles and permissions. Permissions are stored as given, and never merged.
 
 use bytes::Bytes;
 use holdfast_auth::{
-    AuthChange, AuthError, Caller, Denied, KeyRange, Permission, PermissionKind, TokenEpochs,
-    UserId, Verb,
+    AuthChange, AuthError, AuthState, Caller, Denied, KeyRange, PasswordHash, Permission,
+    PermissionKind, TokenEpochs, UserId, Verb,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every key that a test uses. Permissions can only change at one of these, or directly after one.
-const NAMED: [&[u8]; 11] = [
-    b"a",
-    b"b",
-    b"c",
-    b"d",
-    b"aa",
-    b"ab",
-    b"ba",
-    b"ca",
-    b"\0",
-    b"\xff\xff",
-    b"b\0",
-];
-
-/// Each named key and its direct successor. Checking these is as good as checking all possible
-/// keys.
-pub fn all_keys() -> impl Iterator<Item = Bytes> {
-    let behind = |key: &[u8]| Bytes::from([key, &[0]].concat());
-    NAMED
-        .into_iter()
-        .flat_map(move |key| [Bytes::from_static(key), behind(key)])
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A user.
+#[derive(Clone, Debug, PartialEq)]
 pub struct UserModel {
+    /// The auth revision at which the user was added.
     pub id: u64,
     /// The auth revision of the last change of the user's password or roles.
     pub epoch: u64,
     /// The auth revision of the last change of the user's password.
     pub credential: u64,
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
+    password: Option<PasswordHash>,
 }
 
+/// The users and roles of a tenant.
 #[derive(Clone, Debug)]
 pub struct AuthModel {
+    /// Whether authentication is enabled.
     pub enabled: bool,
+    /// The auth revision.
     pub revision: u64,
     /// Older tokens are invalid.
-    pub tokens_since: u64,
+    tokens_since: u64,
+    /// The users, by name.
     pub users: BTreeMap<String, UserModel>,
+    /// The permissions of each role, in the order in which their ranges were first granted.
     pub roles: BTreeMap<String, Vec<Permission>>,
 }
 
 /// An authenticated caller.
+#[derive(Default)]
 pub struct ModelCaller {
+    /// Whether the caller may do everything.
     pub admin: bool,
+    /// The caller's user, if it has one.
     pub name: Option<String>,
-    permissions: Vec<Permission>,
+    /// The names of the caller's roles.
+    pub roles: BTreeSet<String>,
+    /// The permissions of all those roles.
+    pub permissions: Vec<Permission>,
 }
 
 impl ModelCaller {
-    pub fn may(&self, verb: Verb, key: &[u8]) -> bool {
+    pub(crate) fn may(&self, verb: Verb, key: &[u8]) -> bool {
         self.admin
             || self.permissions.iter().any(|permission| {
                 let kind = match permission.kind {
@@ -67,18 +58,52 @@ impl ModelCaller {
                     PermissionKind::Write => verb == Verb::Write,
                     PermissionKind::ReadWrite => true,
                 };
-                kind && permission.keys.contains(key)
+                kind && contains(&permission.keys, key)
             })
     }
 
+    /// Whether the caller has access to every key of the range.
+    ///
+    /// The lowest key without access is either the first key of the range, or the first key after
+    /// a permission. So checking these keys one by one is equivalent to checking all.
     pub fn may_all(&self, verb: Verb, keys: &KeyRange) -> bool {
-        let mut inside = all_keys().filter(|key| keys.contains(key));
-        self.admin || inside.all(|key| self.may(verb, &key))
+        let first = match keys {
+            KeyRange::Point(start) | KeyRange::Span { start, .. } | KeyRange::From(start) => start,
+            // The empty key cannot be written.
+            KeyRange::All => &Bytes::from_static(b"\0"),
+        };
+        let after_permissions = self.permissions.iter().filter_map(|held| match &held.keys {
+            KeyRange::Point(key) => Some([key, &b"\0"[..]].concat().into()),
+            KeyRange::Span { end, .. } => Some(end.clone()),
+            KeyRange::From(_) | KeyRange::All => None,
+        });
+        let candidates = [first.clone()].into_iter().chain(after_permissions);
+        let mut inside = candidates.filter(|key| contains(keys, key));
+        inside.all(|key| self.may(verb, &key))
+    }
+
+    /// Denies a read unless the caller may read every key of the range.
+    pub fn permit_read(&self, keys: &KeyRange) -> Result<(), Denied> {
+        if self.may_all(Verb::Read, keys) {
+            Ok(())
+        } else {
+            Err(Denied::NotPermitted)
+        }
     }
 }
 
-impl AuthModel {
-    pub fn new() -> AuthModel {
+/// Repeats [`KeyRange::contains`], so that the model does not share a defect with the product.
+pub(crate) fn contains(keys: &KeyRange, key: &[u8]) -> bool {
+    match keys {
+        KeyRange::Point(point) => **point == *key,
+        KeyRange::Span { start, end } => **start <= *key && *key < **end,
+        KeyRange::From(start) => **start <= *key,
+        KeyRange::All => true,
+    }
+}
+
+impl Default for AuthModel {
+    fn default() -> AuthModel {
         AuthModel {
             enabled: false,
             revision: 1,
@@ -87,19 +112,20 @@ impl AuthModel {
             roles: BTreeMap::new(),
         }
     }
+}
 
+impl AuthModel {
     /// Resolves a caller to its permissions. With `stream`, the caller continues an open stream,
     /// whose token survives a change of the user's roles.
     pub fn who(&self, caller: &Caller, stream: bool) -> Result<ModelCaller, Denied> {
         let mut who = ModelCaller {
             admin: true,
-            name: None,
-            permissions: Vec::new(),
+            ..ModelCaller::default()
         };
         if !self.enabled {
             return Ok(who);
         }
-        let roles: BTreeSet<String> = match caller {
+        who.roles = match caller {
             Caller::Server => return Ok(who),
             Caller::Oidc(_) => unreachable!("this model has no issuers"),
             Caller::Certified(_) => unreachable!("this model has no certificates"),
@@ -123,24 +149,23 @@ impl AuthModel {
                 if stream && self.users.contains_key(&**subject) {
                     return Err(Denied::InvalidToken);
                 }
-                let roles = roles.iter().filter(|role| &***role != "root");
-                roles.map(|role| role.to_string()).collect()
+                let roles = roles.iter().map(|role| role.to_string());
+                let known = roles.filter(|role| role != "root" && self.roles.contains_key(role));
+                known.collect()
             }
         };
-        who.admin = roles.contains("root");
-        let held = roles.iter().filter_map(|role| self.roles.get(role));
+        who.admin = who.roles.contains("root");
+        let held = who.roles.iter().filter_map(|role| self.roles.get(role));
         who.permissions = held.flatten().cloned().collect();
         Ok(who)
     }
 
+    /// Whether the caller may continue to watch these keys.
     pub fn may_watch(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
-        if self.who(caller, true)?.may_all(Verb::Read, keys) {
-            Ok(())
-        } else {
-            Err(Denied::NotPermitted)
-        }
+        self.who(caller, true)?.permit_read(keys)
     }
 
+    /// Applies a change. The cases that return early do not advance the auth revision.
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
     pub fn apply(&mut self, change: &AuthChange) -> Result<(), AuthError> {
         let next = self.revision + 1;
@@ -159,14 +184,16 @@ impl AuthModel {
                 }
                 self.tokens_since = next;
             }
-            AuthChange::UserAdd { name, .. } => {
+            AuthChange::UserAdd { name, password } => {
                 if name.is_empty() {
                     return Err(AuthError::UserNameEmpty);
                 }
                 if self.users.contains_key(name) {
                     return Err(AuthError::UserExists);
                 }
+                check_name(name)?;
                 let user = UserModel {
+                    password: password.clone(),
                     id: next,
                     epoch: next,
                     credential: next,
@@ -180,8 +207,9 @@ impl AuthModel {
                 }
                 self.users.remove(name).ok_or(AuthError::UserNotFound)?;
             }
-            AuthChange::UserChangePassword { name, .. } => {
+            AuthChange::UserChangePassword { name, password } => {
                 let user = self.users.get_mut(name).ok_or(AuthError::UserNotFound)?;
+                user.password.clone_from(password);
                 (user.epoch, user.credential) = (next, next);
             }
             AuthChange::UserGrantRole { user, role } => {
@@ -211,6 +239,7 @@ impl AuthModel {
                 if self.roles.contains_key(name) {
                     return Err(AuthError::RoleExists);
                 }
+                check_name(name)?;
                 self.roles.insert(name.clone(), Vec::new());
             }
             AuthChange::RoleDelete { name } => {
@@ -227,12 +256,17 @@ impl AuthModel {
             AuthChange::RoleGrantPermission { role, permission } => {
                 let permission = permission.as_ref().ok_or(AuthError::PermissionNotGiven)?;
                 let (key, end) = permission.keys.to_pair();
-                if permission.keys.is_empty() || KeyRange::from_pair(key, end) != permission.keys {
+                if key.is_empty()
+                    || (!end.is_empty() && end != "\0" && end <= key)
+                    || KeyRange::from_pair(key, end) != permission.keys
+                {
                     return Err(AuthError::InvalidManagement);
                 }
                 let role = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-                role.retain(|held| held.keys != permission.keys);
-                role.push(permission.clone());
+                match role.iter_mut().find(|held| held.keys == permission.keys) {
+                    Some(held) => held.kind = permission.kind,
+                    None => role.push(permission.clone()),
+                }
             }
             AuthChange::RoleRevokePermission { role, keys } => {
                 let role = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
@@ -250,10 +284,48 @@ impl AuthModel {
             | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no command")
             }
-            AuthChange::UpgradePassword { .. } => return Ok(()),
+            AuthChange::UpgradePassword {
+                user,
+                credential,
+                password,
+            } => {
+                for known in self.users.values_mut() {
+                    let same = known.id == user.0 && known.credential == *credential;
+                    if same && known.password.is_some() {
+                        known.password = Some(password.clone());
+                    }
+                }
+                return Ok(());
+            }
         }
         self.revision = next;
         Ok(())
+    }
+
+    /// Asserts that `state` has the same users and roles.
+    pub fn compare(&self, state: &AuthState) {
+        assert_eq!(state.is_enabled(), self.enabled);
+        assert_eq!(state.revision(), self.revision);
+        let users = state.users().map(|user| {
+            assert_eq!(state.user_by_id(user.id), Some(user));
+            assert_eq!(state.user(&user.name), Some(user));
+            let found = UserModel {
+                id: user.id.0,
+                epoch: user.epoch,
+                credential: user.credential,
+                roles: user.roles.iter().map(|role| role.to_string()).collect(),
+                password: user.password.clone(),
+            };
+            (user.name.to_string(), found)
+        });
+        assert_eq!(Vec::from_iter(users), Vec::from_iter(self.users.clone()));
+        assert_eq!(state.roles().len(), self.roles.len());
+        for ((name, role), (expected, permissions)) in state.roles().zip(&self.roles) {
+            assert_eq!(name, expected);
+            let mut permissions = Vec::from_iter(permissions);
+            permissions.sort_by_key(|held| held.keys.to_pair());
+            assert_eq!(Vec::from_iter(role.permissions()), permissions, "{name}");
+        }
     }
 
     /// The caller that a new connection of the user would have now.
@@ -271,5 +343,15 @@ impl AuthModel {
             epoch: user.epoch.max(self.tokens_since),
             credential: user.credential.max(self.tokens_since),
         }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), AuthError> {
+    if name.len() > 256 {
+        Err(AuthError::NameTooLong)
+    } else if name.contains(char::is_control) {
+        Err(AuthError::BadName)
+    } else {
+        Ok(())
     }
 }

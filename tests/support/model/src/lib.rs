@@ -1,11 +1,19 @@
-//! A simple model of one etcd: it keeps every row ever written in a list, and searches that list
-//! for every response.
+//! A simple model of one etcd, with which tests compare the product.
+//!
+//! It applies commands one after the other, and keeps every row ever written. It uses the product's
+//! types of requests and responses, but none of the code that executes or authorizes them.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
 
 mod auth;
 mod permission;
 
-pub use auth::{AuthModel, ModelCaller, UserModel, all_keys};
+pub use auth::{AuthModel, ModelCaller, UserModel};
 
+use auth::contains;
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{
@@ -18,81 +26,90 @@ use holdfast_state::{
 use holdfast_storage::{Revision, Row};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The contents of one tenant.
 #[derive(Clone)]
 pub struct Model {
+    /// The current revision.
     pub revision: i64,
+    /// The revision of the last compaction, or -1.
     pub compacted: i64,
     /// All rows ever written, in order.
     pub rows: Vec<Row>,
+    /// For each key, the positions of its rows in `rows`.
+    positions: BTreeMap<Bytes, Vec<usize>>,
     /// Every revision that was compacted.
     pub marks: BTreeSet<i64>,
     /// The TTL of each lease, by its id.
     pub leases: BTreeMap<i64, i64>,
     /// The owners of the leases that have one.
-    pub owners: BTreeMap<i64, Bytes>,
+    owners: BTreeMap<i64, Bytes>,
+    /// The active alarms.
     pub alarms: BTreeSet<Alarm>,
+    /// The users and roles.
     pub auth: AuthModel,
     /// Whether leases belong to their creators.
     pub lease_ownership: bool,
 }
 
-type State<'a> = BTreeMap<&'a [u8], &'a Row>;
-
-impl Model {
-    pub fn new() -> Model {
+impl Default for Model {
+    fn default() -> Model {
         Model {
             revision: 1,
             compacted: -1,
             rows: Vec::new(),
+            positions: BTreeMap::new(),
             marks: BTreeSet::new(),
             leases: BTreeMap::new(),
             owners: BTreeMap::new(),
             alarms: BTreeSet::new(),
-            auth: AuthModel::new(),
+            auth: AuthModel::default(),
             lease_ownership: false,
         }
     }
+}
 
-    /// The keys that exist at revision `at`.
-    pub fn at(&self, at: i64) -> State<'_> {
-        let mut state = State::new();
-        for row in self.rows.iter().filter(|row| row.revision.main <= at) {
-            if row.tombstone {
-                state.remove(row.key.as_ref());
-            } else {
-                state.insert(&row.key, row);
-            }
-        }
-        state
+impl Model {
+    /// The row of a key, if the key exists at revision `at`.
+    pub fn get(&self, key: &[u8], at: i64) -> Option<&Row> {
+        let positions = self.positions.get(key)?;
+        let written = positions.partition_point(|row| self.rows[*row].revision.main <= at);
+        Some(&self.rows[*positions[..written].last()?]).filter(|row| !row.tombstone)
     }
 
-    pub fn now(&self) -> State<'_> {
-        self.at(i64::MAX)
+    /// The rows of the keys in a range that exist at revision `at`, in key order.
+    pub fn select(&self, keys: &KeyRange, at: i64) -> Vec<&Row> {
+        let inside = self.positions.keys().filter(|key| contains(keys, key));
+        inside.filter_map(|key| self.get(key, at)).collect()
     }
 
+    /// The previous value in the event of a row: the key as it was before the transaction. The
+    /// creation of a key replaces nothing.
+    pub fn replaced_by(&self, row: &Row) -> Option<&Row> {
+        let is_created = !row.tombstone && row.create_revision == row.revision.main;
+        self.get(&row.key, row.revision.main - 1)
+            .filter(|_| !is_created)
+    }
+
+    /// The keys of a lease, in order.
     pub fn attached(&self, lease: i64) -> Vec<Vec<u8>> {
-        let state = self.now();
-        let with_lease = state.values().filter(|row| row.lease == lease);
+        let all = self.select(&KeyRange::All, self.revision);
+        let with_lease = all.into_iter().filter(|row| row.lease == lease);
         with_lease.map(|row| row.key.to_vec()).collect()
     }
 
     /// The rows that must be kept after the compaction (docs/internals/etcd-behaviour.md §3.6), in
-    /// key order, each key's oldest first.
-    pub fn kept(&self, until: i64) -> Vec<&Row> {
-        let mut kept: Vec<&Row> = Vec::new();
-        for row in self.rows.iter().filter(|row| row.revision.main <= until) {
+    /// the order of their revisions.
+    pub fn kept(&self) -> Vec<&Row> {
+        let is_kept = |row: &&Row| {
             let replaced = self.rows.iter().any(|other| {
                 other.key == row.key
                     && other.revision > row.revision
-                    && other.revision.main <= self.compacted.min(until)
+                    && other.revision.main <= self.compacted
             });
             let main = row.revision.main;
-            if main > self.compacted || !replaced && (!row.tombstone || main == self.compacted) {
-                kept.push(row);
-            }
-        }
-        kept.sort_by(|a, b| (&a.key, a.revision).cmp(&(&b.key, b.revision)));
-        kept
+            main > self.compacted || !replaced && (!row.tombstone || main == self.compacted)
+        };
+        self.rows.iter().filter(is_kept).collect()
     }
 
     /// Applies a command of the server itself.
@@ -100,6 +117,7 @@ impl Model {
         self.apply_by(&Caller::Server, command)
     }
 
+    /// Applies a command, and returns the expected outcome.
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
     pub fn apply_by(&mut self, caller: &Caller, command: &Command) -> Outcome {
         self.permit(caller, command)?;
@@ -218,7 +236,7 @@ impl Model {
                     revision: self.revision,
                 })
             }
-            // They belong to no tenant: `membership.rs` has their model.
+            // They belong to no tenant: `storage/state/tests/membership.rs` has their model.
             Command::MemberAdd { .. }
             | Command::MemberPromote { .. }
             | Command::MemberRemove { .. }
@@ -247,11 +265,7 @@ impl Model {
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let state = self.now();
-        let found: Vec<&&Row> = state
-            .values()
-            .filter(|row| compare.keys.contains(&row.key))
-            .collect();
+        let found = self.select(&compare.keys, self.revision);
         let relates = |ordering: std::cmp::Ordering| match compare.relation {
             Relation::Equal => ordering.is_eq(),
             Relation::NotEqual => ordering.is_ne(),
@@ -298,7 +312,7 @@ impl Model {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Refusal::LeaseNotFound);
         }
-        if (put.keep_value || put.keep_lease) && !self.now().contains_key(put.key.as_ref()) {
+        if (put.keep_value || put.keep_lease) && self.get(&put.key, self.revision).is_none() {
             return Err(Refusal::KeyNotFound);
         }
         Ok(())
@@ -315,6 +329,7 @@ impl Model {
         Ok(self.read(range))
     }
 
+    /// A transaction that only reads.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Refusal> {
         let choice = self.choose(txn);
         self.check(txn, &choice)?;
@@ -333,14 +348,9 @@ impl Model {
         let at = if range.revision > 0 {
             range.revision
         } else {
-            i64::MAX
+            self.revision
         };
-        let state = self.at(at);
-        let all: Vec<&Row> = state
-            .values()
-            .filter(|row| range.keys.contains(&row.key))
-            .copied()
-            .collect();
+        let all = self.select(&range.keys, at);
         let mut response = RangeResponse {
             revision: self.revision,
             count: all.len() as u64,
@@ -460,12 +470,13 @@ impl Writer<'_> {
         row.revision = self.next;
         self.next.sub += 1;
         self.model.revision = self.next.main;
+        let positions = self.model.positions.entry(row.key.clone()).or_default();
+        positions.push(self.model.rows.len());
         self.model.rows.push(row);
     }
 
     fn put(&mut self, put: &Put) -> PutResponse {
-        let state = self.model.now();
-        let before: Option<Row> = state.get(put.key.as_ref()).map(|row| (*row).clone());
+        let before = self.model.get(&put.key, self.model.revision).cloned();
         let row = Row {
             revision: self.next,
             key: put.key.clone(),
@@ -492,12 +503,8 @@ impl Writer<'_> {
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteResponse {
-        let state = self.model.now();
-        let gone: Vec<Row> = state
-            .values()
-            .filter(|row| delete.keys.contains(&row.key))
-            .map(|row| (*row).clone())
-            .collect();
+        let gone = self.model.select(&delete.keys, self.model.revision);
+        let gone: Vec<Row> = gone.into_iter().cloned().collect();
         for row in &gone {
             self.push(Row {
                 revision: self.next,

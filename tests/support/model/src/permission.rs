@@ -1,4 +1,4 @@
-//! The permissions that a command needs, checked key by key.
+//! The permissions that a command needs.
 
 use super::Model;
 use super::auth::ModelCaller;
@@ -7,7 +7,8 @@ use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::{Command, LeaseUse};
 
 impl Model {
-    pub(super) fn permit(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {
+    /// Whether the caller may send the command.
+    pub fn permit(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {
         if *caller == Caller::Server {
             return Ok(());
         }
@@ -74,6 +75,7 @@ impl Model {
             })
     }
 
+    /// Whether the caller may use the lease in this way.
     pub fn may_lease(&self, who: &ModelCaller, caller: &Caller, id: i64, usage: LeaseUse) -> bool {
         if who.admin || !self.leases.contains_key(&id) {
             return true;
