@@ -2,15 +2,14 @@
 //! each watch.
 
 use holdfast_harness::{
-    Raw, RawWatch, Server, ServerOptions, holdfast_only, peak_rss_bytes, put_delay, rss_bytes,
+    MIB, Raw, RawWatch, Server, ServerOptions, assert_peak_rss_below, holdfast_only, put_delay,
     watch_prefix,
-    wire::{get, put},
+    wire::{del, del_range, numbered},
 };
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{Event, event::EventType};
 use std::time::Duration;
 
-const MIB: u64 = 1 << 20;
 const BUDGET_BYTES: u64 = 512 * MIB;
 /// Memory in addition to the budget: buffers, and freed memory that the allocator returns a second
 /// later.
@@ -30,29 +29,23 @@ fn start() -> Server {
 /// Writes large values and deletes them, all at once or one by one. Returns the revision of the
 /// first delete.
 async fn delete_large_values(raw: &Raw, at_once: bool) -> i64 {
-    let value = "v".repeat(VALUE_BYTES);
-    let mut last = 0;
-    for index in 0..VALUES {
-        let response = raw.put(put(&format!("large/{index:03}"), &value)).await;
-        last = response.unwrap().header.unwrap().revision;
-    }
+    raw.fill("large/", VALUES, &"v".repeat(VALUE_BYTES)).await;
+    let last = raw.revision().await;
     if at_once {
-        raw.delete(delete("large/", "large0")).await.unwrap();
+        raw.delete(del_range("large/", "large0")).await.unwrap();
     } else {
         for index in 0..VALUES {
-            let key = format!("large/{index:03}");
-            raw.delete(delete(&key, "")).await.unwrap();
+            raw.delete(del(&numbered("large/", index))).await.unwrap();
         }
     }
     last + 1
 }
 
-fn delete(key: &str, end: &str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: get(key).key,
-        range_end: get(end).key,
-        prev_kv: false,
-    }
+/// Runs `work` while another client writes, and checks its delay and the server's memory.
+async fn beside_writes(server: &Server, work: impl Future<Output = ()>) {
+    let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
+    assert_peak_rss_below(server.pid(), BUDGET_BYTES + OVERHEAD_BYTES);
+    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
 }
 
 fn with_previous(start_revision: i64) -> pb::WatchCreateRequest {
@@ -82,7 +75,6 @@ async fn watchers_that_do_not_read(at_once: bool) {
     const WATCHERS: usize = 14;
     let server = start();
     let from = delete_large_values(&server.raw().await, at_once).await;
-    let before = rss_bytes(server.pid());
     let mut silent = Vec::new();
     let work = async {
         for _ in 0..WATCHERS {
@@ -93,15 +85,7 @@ async fn watchers_that_do_not_read(at_once: bool) {
         let bytes = read_all(&mut reader).await;
         assert_eq!(bytes, VALUES * VALUE_BYTES);
     };
-    let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
-    let peak = peak_rss_bytes(server.pid());
-    eprintln!(
-        "{} MiB before, peak {} MiB; a put took {longest:?} at most",
-        before / MIB,
-        peak / MIB
-    );
-    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
-    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
+    beside_writes(&server, Box::pin(work)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -140,9 +124,5 @@ async fn many_readers_of_one_large_delete_are_served_one_after_the_other() {
             assert_eq!(reading.await.unwrap(), VALUES * VALUE_BYTES);
         }
     };
-    let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
-    let peak = peak_rss_bytes(server.pid());
-    eprintln!("peak {} MiB; a put took {longest:?} at most", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
-    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
+    beside_writes(&server, Box::pin(work)).await;
 }

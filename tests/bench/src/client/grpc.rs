@@ -31,7 +31,6 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) const INVALID_ARGUMENT: u8 = 3;
     pub(crate) const OUT_OF_RANGE: u8 = 11;
 
     /// The code with which the server has refused a call, if it has.

@@ -8,17 +8,15 @@ use crate::{
     client::{
         dialer::Dialer,
         grpc::{CONNECTION_WINDOW, Connection, Status, frame},
-        requests::TXN,
         thread::ClientThread,
     },
     servers::Identity,
 };
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     fmt::Display,
     net::Ipv4Addr,
     rc::Rc,
@@ -63,8 +61,6 @@ pub(super) struct AttackCounters {
     pub(super) ok: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) first_refusal: OnceLock<String>,
-    /// The size at which [`Attacker::flood_largest_txn`] has succeeded.
-    pub(super) accepted_operations: OnceLock<usize>,
     /// Whether the attack has reached the server.
     pub(super) has_started: AtomicBool,
     /// Whether the attack has yet to reach its full size.
@@ -243,35 +239,6 @@ impl Attacker {
     ) {
         let request = frame(request);
         self.flood_with(connections, in_flight, path, move |_| request.clone());
-    }
-
-    /// Keeps transactions with `operations` (scaled) operations in flight. Halves that number while
-    /// the server refuses them as too large. The build-up lasts until the first other response.
-    pub(super) fn flood_largest_txn(
-        &self,
-        connections: usize,
-        in_flight: usize,
-        operations: usize,
-        build: impl Fn(usize) -> TxnRequest + 'static,
-    ) {
-        self.set_building_up(true);
-        let sized = move |count| (count, frame(&build(count)));
-        let current = RefCell::new(sized(self.scale.of(operations)));
-        self.repeat(connections, in_flight, async move |attacker, connection| {
-            let (count, request) = current.borrow().clone();
-            let result = connection.execute(TXN, request).await;
-            // This is the status of "too many operations", and of the other limits on a command.
-            let is_too_large = Status::code_of(&result) == Some(Status::INVALID_ARGUMENT);
-            if !is_too_large {
-                attacker.set_building_up(false);
-            } else if current.borrow().0 == count {
-                // No other loop has halved the number yet.
-                current.replace(sized(count.div_ceil(2)));
-            }
-            result?;
-            attacker.tally.accepted_operations.get_or_init(|| count);
-            Ok(())
-        });
     }
 
     /// Keeps requests in flight that `request` makes from a sequence number.

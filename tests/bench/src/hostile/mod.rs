@@ -41,14 +41,14 @@ pub(crate) struct Arguments {
 }
 
 fn names() -> PossibleValuesParser {
-    let attacks = attacks::ALL.iter().map(|attack| attack.name);
+    let attacks = attacks::all().map(|attack| attack.name);
     PossibleValuesParser::new(attacks.chain([WEIGHTS]))
 }
 
 /// Returns whether all requirements hold.
 pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     if arguments.list {
-        for attack in attacks::ALL {
+        for attack in attacks::all() {
             println!("{:<20} {}", attack.name, attack.about);
         }
         println!("{WEIGHTS:<20} no attack: shares of ten users or tenants with different weights");
@@ -86,7 +86,7 @@ fn run_attacks(arguments: &Arguments, program: &Program, mode: Mode) -> Result<V
     );
     let mut table = table(verdict::COLUMNS);
     let mut verdicts = Vec::new();
-    for attack in attacks::ALL {
+    for attack in attacks::all() {
         let name = attack.name;
         if !is_selected(&arguments.attacks, name) {
             continue;

@@ -6,7 +6,7 @@
 use super::{
     administration,
     attacker::{self, AttackCounters, Attacker},
-    attacks::{Attack, Data, MANY_USERS, Privilege, SHORT_PREFIX, Target},
+    attacks::{Attack, Data, MANY_USERS, Privilege, Target},
     settings::{PASSWORD, Placement, Settings},
     verdict::Row,
     victim::{self, LOCK_TTL},
@@ -58,7 +58,7 @@ pub(super) fn run(
     settings: &Settings,
     program: &Program,
     mode: Mode,
-    attack: &'static Attack,
+    attack: Attack,
 ) -> Result<Row> {
     let quota_bytes = settings.scale.of(SMALL_QUOTA_BYTES).max(MIN_QUOTA_BYTES);
     let flags = match attack.target {
@@ -84,7 +84,7 @@ fn create_clients(
     deployment: &Deployment,
     settings: &Settings,
     mode: Mode,
-    attack: &Attack,
+    attack: Attack,
 ) -> Result<Clients> {
     let platform = deployment.default_tenant()?;
     let a = &deployment.create_tenant("a")?;
@@ -93,7 +93,6 @@ fn create_clients(
         Mode::Tenants => (&deployment.create_tenant("b")?, &platform),
     };
     let alice = deployment.add_user(a, "alice", Some(PASSWORD))?;
-    deployment.grant_prefix(a, "alice", SHORT_PREFIX)?;
     attack.data.store(&alice, settings.scale)?;
     let mut attacker = match attack.privilege {
         Privilege::Nobody => deployment.certificate(a, "nobody")?,
@@ -134,7 +133,7 @@ fn create_clients(
 fn measure(
     deployment: &Deployment,
     settings: &Settings,
-    attack: &'static Attack,
+    attack: Attack,
     clients: Clients,
 ) -> Result<Row> {
     // Some locks must end during the attack, however short it is.
@@ -190,7 +189,6 @@ fn measure(
         ok,
         refused,
         first_refusal,
-        accepted_operations: tally.accepted_operations.get().copied(),
         observations,
         peak_memory_bytes,
         steps,
@@ -203,12 +201,12 @@ fn measure(
 
 fn start_attacker(
     settings: &Settings,
-    attack: &'static Attack,
+    attack: Attack,
     identity: Identity,
     tally: Arc<AttackCounters>,
 ) -> Result<ClientThread<()>> {
     let scale = settings.scale;
-    attacker::spawn(move || (attack.start)(&Attacker::new(&identity, scale, tally)))
+    attacker::spawn(move || attack.start(&Attacker::new(&identity, scale, tally)))
 }
 
 pub(super) fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {

@@ -46,7 +46,6 @@ pub(super) struct Row {
     pub(super) ok: u64,
     pub(super) refused: u64,
     pub(super) first_refusal: Option<String>,
-    pub(super) accepted_operations: Option<usize>,
     pub(super) observations: Observations,
     /// The highest of all members; `None` if one has exited.
     pub(super) peak_memory_bytes: Option<u64>,
@@ -111,9 +110,6 @@ impl Row {
         }
         if let Some(refusal) = &self.first_refusal {
             println!("    A: {refusal}");
-        }
-        if let Some(count) = self.accepted_operations {
-            println!("    A: a transaction with {count} nested operations was accepted");
         }
         if let Some(error) = &self.observations.first_error {
             println!("    B: {error:#}");

@@ -22,7 +22,6 @@ use holdfast_harness::{
     cluster::{Cluster, ClusterOptions},
     eventually, register_ca,
     security::Dial,
-    wire,
 };
 use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
 use std::{fs, path::Path, process::Command};
@@ -247,18 +246,14 @@ impl Deployment {
         name: &str,
         password: Option<&str>,
     ) -> Result<Identity> {
-        self.administer(tenant, async |root| Ok(root.role_add(name).await?))?;
-        self.grant_prefix(tenant, name, &format!("/{name}/"))?;
-        self.add_user_with_role(tenant, name, name, password)
-    }
-
-    /// Lets a role read and write the keys with a prefix.
-    pub(crate) fn grant_prefix(&self, tenant: &Tenant, role: &str, prefix: &str) -> Result<()> {
-        let end = wire::prefix_end(prefix.as_bytes());
-        let permission = (Kind::Readwrite, prefix, str::from_utf8(&end)?);
+        let (prefix, end) = (format!("/{name}/"), format!("/{name}0"));
         self.administer(tenant, async |root| {
-            Ok(root.role_grant(role, permission).await?)
-        })
+            root.role_add(name).await?;
+            Ok(root
+                .role_grant(name, (Kind::Readwrite, &prefix, &end))
+                .await?)
+        })?;
+        self.add_user_with_role(tenant, name, name, password)
     }
 
     /// Creates a user with an existing role.

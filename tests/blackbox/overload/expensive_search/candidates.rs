@@ -1,88 +1,13 @@
-//! The requests that are tried: known expensive ones, and random ones.
+//! Requests beyond the table of attacks: those that need old revisions or any method, and random ones.
 
 use super::{Keys, Request};
 use bytes::Bytes;
 use holdfast_harness::{
     Call, all_methods,
-    wire::{CompareOperand, IntoOp, always, b, cmp, del, del_range, put, range, txn},
+    wire::{CompareOperand, IntoOp, always, b, cmp, del, put, range, txn},
 };
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
-
-/// A transaction with `outer` nested transactions, of which number n has the operations `ops(n)`.
-pub(crate) fn nested(outer: usize, ops: impl Fn(usize) -> Vec<pb::RequestOp>) -> Request {
-    let inner = (0..outer).map(|at| always(ops(at)).op());
-    Request::Keys(Call::Txn(always(inner.collect())))
-}
-
-/// Requests on `[from, to)` that are known to be expensive.
-pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
-    let all = range(from, to);
-    let in_order = |target: pb::range_request::SortTarget| pb::RangeRequest {
-        sort_order: pb::range_request::SortOrder::Descend.into(),
-        sort_target: target.into(),
-        ..all.clone()
-    };
-    let gone = |prev_kv| pb::DeleteRangeRequest {
-        prev_kv,
-        ..del_range(from, to)
-    };
-    let unequal = |value: CompareOperand| {
-        let one = cmp(from, CompareResult::NotEqual, value);
-        pb::Compare {
-            range_end: b(to),
-            ..one
-        }
-    };
-    let compares = vec![unequal(CompareOperand::Value(b("w"))); 120];
-    let write = vec![put(from, "v").op()];
-    let eight_times = |read: pb::RangeRequest| {
-        let ops = [vec![read.op(); 8], write.clone()].concat();
-        Request::Keys(Call::Txn(always(ops)))
-    };
-    vec![
-        // A transaction that writes may always visit the keys of its tenant eight times.
-        eight_times(all.clone()),
-        eight_times(in_order(pb::range_request::SortTarget::Value)),
-        eight_times(in_order(pb::range_request::SortTarget::Mod)),
-        Request::Keys(Call::Txn(txn(
-            compares[..8].to_vec(),
-            write.clone(),
-            vec![],
-        ))),
-        Request::Keys(Call::Delete(gone(false))),
-        Request::Keys(Call::Delete(gone(true))),
-        Request::Keys(Call::Range(in_order(pb::range_request::SortTarget::Value))),
-        Request::Keys(Call::Stream(all.clone())),
-        // As many operations as allowed, which is 128 for both levels together: puts of new keys,
-        // puts that return the previous value, deletes, reads together with a write, compares.
-        nested(64, |outer| {
-            let new = |inner| put(&format!("{from}/{outer}/{inner}"), "").op();
-            (0..64).map(new).collect()
-        }),
-        nested(8, |outer| {
-            let known = |inner| pb::PutRequest {
-                prev_kv: true,
-                ..put(&format!("{from}{:03}", outer * 120 + inner), "")
-            };
-            (0..120).map(|inner| known(inner).op()).collect()
-        }),
-        nested(64, |_| vec![gone(true).op(); 64]),
-        nested(64, |outer| {
-            let mut ops = vec![all.clone().op(); 63];
-            ops.push(put(&format!("{from}/{outer}"), "").op());
-            ops
-        }),
-        Request::Keys(Call::Txn(txn(
-            compares.clone(),
-            write.clone(),
-            write.clone(),
-        ))),
-        Request::Keys(Call::Txn(txn(compares, vec![all.op()], vec![]))),
-        Request::Revoke,
-        Request::History,
-    ]
-}
 
 /// Reads of the keys in `[from, to)` of an old revision.
 pub(crate) fn old_revision_reads(from: &str, to: &str, revision: i64) -> Vec<Request> {

@@ -1,4 +1,4 @@
-//! Searches the single request that delays other tenants the most, among known candidates and
+//! Searches the single request that delays other tenants the most, among the table of attacks and
 //! random requests. Requests that are cheap alone are also sent many times at once.
 //!
 //! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (60; 600 with
@@ -8,12 +8,12 @@
 mod candidates;
 
 use bytes::Bytes;
-use candidates::{
-    Generator, empty_fields, known, nested, old_revision_reads, writes_with_old_reads,
-};
+use candidates::{Generator, empty_fields, old_revision_reads, writes_with_old_reads};
 use holdfast_harness::{
-    AuthServer, Call, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
-    full_size, holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
+    AuthServer, Call, Kind, MIB, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions,
+    assert_peak_rss_below,
+    attacks::{ATTACKS, nested},
+    eventually, full_size, holdfast_only, password_of, put_delay, watch_range,
     wire::{IntoOp, always, del_range, get, put_leased, range},
 };
 use holdfast_proto::{Rpc, etcdserverpb as pb};
@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const MIB: u64 = 1 << 20;
 /// The default of `--memory-budget-bytes`.
 const BUDGET_BYTES: u64 = 1_024 * MIB;
 /// Memory that a server may use in addition to the budget: its store, cache and buffers.
@@ -411,7 +410,9 @@ async fn writes_with_old_reads_or_large_leases_delay_no_other_tenant() {
         let put = |inner| put_leased(&first.key(outer * 64 + inner), "w", 2).op();
         (0..64).map(put).collect()
     });
-    costs.add(&searcher, &bystander, &again).await;
+    costs
+        .add(&searcher, &bystander, &Request::Keys(again))
+        .await;
     costs.check("writer");
 }
 
@@ -439,7 +440,11 @@ async fn no_single_request_delays_other_tenants() {
 
     for (whose, searcher) in &searchers {
         let mut costs = Costs::default();
-        for request in known(searcher.range.0, searcher.range.1) {
+        let (from, to) = searcher.range;
+        let known = ATTACKS
+            .iter()
+            .map(|attack| Request::Keys(attack.on(from, to)));
+        for request in known.chain([Request::Revoke, Request::History]) {
             costs.add(searcher, &bystander, &request).await;
         }
         match *whose {
@@ -455,15 +460,13 @@ async fn no_single_request_delays_other_tenants() {
         let mut source = Generator {
             random: StdRng::seed_from_u64(seed),
             keys: searcher.keys,
-            end: searcher.range.1,
+            end: to,
         };
         let end = Instant::now() + Duration::from_secs(seconds) / (SEARCHERS.len() as u32 - 1);
         while searcher.keys.name <= LONG_NAME_BYTES && Instant::now() < end {
             costs.add(searcher, &bystander, &source.request()).await;
         }
-        let peak = peak_rss_bytes(auth_server.server.pid());
-        eprintln!("peak RSS {} MiB", peak / MIB);
         costs.check(whose);
-        assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
+        assert_peak_rss_below(auth_server.server.pid(), BUDGET_BYTES + OVERHEAD_BYTES);
     }
 }

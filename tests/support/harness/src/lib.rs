@@ -56,6 +56,7 @@ mod users;
 mod watching;
 
 pub mod access;
+pub mod attacks;
 pub mod checker;
 mod clock;
 pub mod cluster;
@@ -80,7 +81,7 @@ pub use errors::{bad_token, denied, denied_or_bad_token, fails, refused, unident
 pub use go::go_build;
 pub use http::{HttpResponse, http_get, http_request};
 pub use log::Log;
-pub use memory::{anonymous_rss_bytes, peak_rss_bytes, rss_bytes};
+pub use memory::{MIB, anonymous_rss_bytes, assert_peak_rss_below, peak_rss_bytes, rss_bytes};
 pub use options::{ROOT_KEY, ServerOptions, encryption_key_flag};
 pub use ports::free_port;
 pub use process::Exit;

@@ -2,6 +2,9 @@
 
 use std::fs;
 
+/// Bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
+
 /// Current resident memory of process `pid`; 0 if it has exited.
 pub fn rss_bytes(pid: u32) -> u64 {
     status_bytes(pid, "VmRSS:")
@@ -15,6 +18,15 @@ pub fn anonymous_rss_bytes(pid: u32) -> u64 {
 /// Peak resident memory of process `pid`; 0 if it has exited.
 pub fn peak_rss_bytes(pid: u32) -> u64 {
     status_bytes(pid, "VmHWM:")
+}
+
+/// Prints the peak resident memory of process `pid`, and asserts that it is below `limit_bytes`.
+#[track_caller]
+pub fn assert_peak_rss_below(pid: u32, limit_bytes: u64) {
+    let peak = peak_rss_bytes(pid);
+    assert!(peak > 0, "the process has exited");
+    eprintln!("peak RSS {} MiB of {} MiB", peak / MIB, limit_bytes / MIB);
+    assert!(peak < limit_bytes, "too much memory");
 }
 
 fn status_bytes(pid: u32, field: &str) -> u64 {

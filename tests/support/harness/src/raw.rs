@@ -2,7 +2,7 @@
 
 use crate::{
     PATIENCE,
-    wire::{in_groups, numbered, put},
+    wire::{in_groups, numbered, put_leased},
 };
 use holdfast_proto::etcdserverpb as pb;
 use pb::{
@@ -213,13 +213,20 @@ impl Raw {
             .into_inner())
     }
 
-    /// Writes `count` [`numbered`] keys with a short value.
+    /// Writes `count` [`numbered`] keys.
     pub async fn fill(&self, prefix: &str, count: usize, value: &str) {
-        const KEYS_PER_TXN: usize = 2_000;
-        for first in (0..count).step_by(KEYS_PER_TXN) {
-            let numbers = first..count.min(first + KEYS_PER_TXN);
-            let puts = in_groups(numbers.map(|number| put(&numbered(prefix, number), value)));
-            self.txn(puts).await.expect("the keys are written");
+        self.fill_leased(prefix, count, value, 0).await;
+    }
+
+    /// Writes `count` [`numbered`] keys with a lease, in transactions of up to 1 MB of values.
+    pub async fn fill_leased(&self, prefix: &str, count: usize, value: &str, lease: i64) {
+        let keys_per_txn = (1_000_000 / value.len().max(1)).clamp(1, 2_000);
+        for first in (0..count).step_by(keys_per_txn) {
+            let numbers = first..count.min(first + keys_per_txn);
+            let puts = numbers.map(|number| put_leased(&numbered(prefix, number), value, lease));
+            self.txn(in_groups(puts))
+                .await
+                .expect("the keys are written");
         }
     }
 

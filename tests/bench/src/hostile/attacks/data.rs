@@ -18,10 +18,6 @@ pub(super) const STORED: &str = "/alice/stored/";
 /// Prefix of the keys that A writes during an attack.
 pub(super) const WRITTEN: &str = "/alice/written/";
 
-/// The prefix for the attack `nested-ranges`. With a longer prefix, its 96,000 ranges would exceed
-/// `--max-request-bytes`.
-pub(crate) const SHORT_PREFIX: &str = "a";
-
 pub(super) const HOT_KEY: &str = "/alice/hot";
 
 pub(super) const SMALL_KEYS: usize = 100_000;
@@ -39,8 +35,6 @@ pub(super) const LONG_TTL_SECONDS: i64 = 86_400;
 pub(crate) enum Data {
     None,
     SmallKeys,
-    /// Small keys below [`SHORT_PREFIX`].
-    ShortKeys,
     /// Small keys, and big values next to each other in their midst.
     MixedSizes,
     /// Many revisions of a few keys.
@@ -53,7 +47,6 @@ impl Data {
         match self {
             Self::None => Ok(()),
             Self::SmallKeys => store_keys(alice.dialer(), STORED, scale.of(SMALL_KEYS), 100),
-            Self::ShortKeys => store_keys(alice.dialer(), SHORT_PREFIX, scale.of(SMALL_KEYS), 100),
             Self::MixedSizes => {
                 let (prefix, value) = (big_values_prefix(scale), random_value(BIG_VALUE_BYTES));
                 let request = |number| (PUT, frame(&put(&numbered(&prefix, number), &value)));

@@ -1,20 +1,34 @@
 //! Attacks with reads, writes and transactions.
 
-use super::data::{
-    HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, SHORT_PREFIX, STORED, WRITTEN, big_values_prefix,
-};
+use super::data::{HOT_KEY, LONG_TTL_SECONDS, MANY_USERS, STORED, WRITTEN, big_values_prefix};
 use crate::{
     client::{grpc::frame, operations::grant_lease, requests::*},
     hostile::attacker::Attacker,
 };
-use bytes::Bytes;
-use holdfast_proto::etcdserverpb::{
-    self as pb,
-    compare::{CompareResult, CompareTarget, TargetUnion},
-    range_request::{SortOrder, SortTarget},
-    request_op::Request,
-};
-use std::{cell::Cell, future::pending};
+use holdfast_harness::{Call, attacks::Attack, wire::prefix_end};
+use holdfast_proto::etcdserverpb as pb;
+
+fn on_stored_keys(attack: &Attack) -> Call {
+    attack.on(
+        STORED,
+        &String::from_utf8_lossy(&prefix_end(STORED.as_bytes())),
+    )
+}
+
+pub(super) fn is_plain_read(attack: &Attack) -> bool {
+    matches!(on_stored_keys(attack), Call::Range(_) | Call::Stream(_))
+}
+
+/// Keeps 2,000 reads in flight, or 32 other requests.
+pub(super) fn flood(attacker: &Attacker, attack: &Attack) {
+    match on_stored_keys(attack) {
+        Call::Range(request) => attacker.flood(8, 2_000, RANGE, &request),
+        Call::Stream(request) => attacker.flood(8, 2_000, RANGE_STREAM, &request),
+        Call::Delete(request) => attacker.flood(4, 32, DELETE, &request),
+        Call::Txn(request) => attacker.flood(4, 32, TXN, &request),
+        Call::Put(_) | Call::Watch(_) => unreachable!("{} has no range of keys", attack.name),
+    }
+}
 
 pub(super) fn puts(attacker: &Attacker, connections: usize, in_flight: usize, value_bytes: usize) {
     attacker.flood(
@@ -57,89 +71,9 @@ pub(super) fn huge_reads(attacker: &Attacker) {
     attacker.flood(4, 4, RANGE, &list(&big_values_prefix(attacker.scale)));
 }
 
-pub(super) fn sorted_reads(attacker: &Attacker) {
-    let request = pb::RangeRequest {
-        limit: 1,
-        sort_order: SortOrder::Descend.into(),
-        sort_target: SortTarget::Value.into(),
-        ..list(STORED)
-    };
-    attacker.flood(8, 200, RANGE, &request);
-}
-
-/// Groups operations into nested transactions, until one short list is left.
-fn nest(mut operations: Vec<Request>) -> Vec<Request> {
-    // A list can have as many operations as its parents leave of `--max-txn-ops`.
-    const WIDTH: usize = MAX_TXN_OPERATIONS / 5;
-    while operations.len() > WIDTH {
-        let group = |chunk: &[Request]| Request::RequestTxn(txn(chunk.to_vec()));
-        operations = operations.chunks(WIDTH).map(group).collect();
-    }
-    operations
-}
-
-/// Sends a transaction with a put and many nested counts. The put sends the transaction through the
-/// log, so every member applies it.
-pub(super) fn nested_ranges(attacker: &Attacker) {
-    attacker.flood_largest_txn(1, 1, 96_000, |count| {
-        let range = pb::RangeRequest {
-            count_only: true,
-            ..list(SHORT_PREFIX)
-        };
-        let write = Request::RequestPut(put(HOT_KEY, &Bytes::new()));
-        txn([write]
-            .into_iter()
-            .chain(nest(vec![Request::RequestRange(range); count])))
-    });
-}
-
-/// Many puts, a read of all stored keys, and a compare of all their values.
-pub(super) fn huge_txns(attacker: &Attacker) {
-    let value = random_value(100);
-    attacker.flood_largest_txn(4, 32, 4_000, |count| {
-        let write = |number| put(&numbered(WRITTEN, number), &random_value(100));
-        txn(nest(
-            (0..count).map(write).map(Request::RequestPut).collect(),
-        ))
-    });
-    let both = [
-        Request::RequestPut(put(HOT_KEY, &value)),
-        Request::RequestRange(list(STORED)),
-    ];
-    attacker.flood(4, 32, TXN, &txn(both));
-    let are_not_empty = pb::Compare {
-        result: CompareResult::NotEqual.into(),
-        target: CompareTarget::Value.into(),
-        key: STORED.into(),
-        range_end: list(STORED).range_end,
-        target_union: Some(TargetUnion::Value(Bytes::new())),
-    };
-    let compares = pb::TxnRequest {
-        compare: vec![are_not_empty],
-        ..txn([Request::RequestPut(put(HOT_KEY, &value))])
-    };
-    attacker.flood(4, 32, TXN, &compares);
-}
-
-/// Deletes all stored keys at once. New keys are deleted in smaller rounds, because a short attack
-/// cannot write as many.
+/// Each round writes new keys with one lease. Even rounds delete them with a range delete, odd
+/// rounds by revoking the lease.
 pub(super) fn mass_deletes(attacker: &Attacker) {
-    let is_deleted = Cell::new(false);
-    attacker.repeat(1, 1, async move |_, connection| {
-        if is_deleted.get() {
-            return pending().await;
-        }
-        let request = pb::DeleteRangeRequest {
-            key: STORED.into(),
-            range_end: list(STORED).range_end,
-            prev_kv: true,
-        };
-        connection.execute(DELETE, frame(&request)).await?;
-        is_deleted.set(true);
-        Ok(())
-    });
-    // Each round writes new keys with one lease. Even rounds delete them with a range delete, odd
-    // rounds by revoking the lease.
     let value = random_value(8);
     attacker.repeat(4, 4, async move |attacker, connection| {
         let round = attacker.next_number();

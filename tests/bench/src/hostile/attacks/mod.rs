@@ -1,4 +1,7 @@
-//! The table of attacks. A is the attacker, and B is the well-behaved client that is measured.
+//! The list of attacks. A is the attacker, and B is the well-behaved client that is measured.
+//!
+//! Single expensive requests are in the table of [`holdfast_harness::attacks`], which the tests
+//! share. This module adds the attacks that need loops, streams or many connections.
 
 mod auth;
 mod connections;
@@ -10,19 +13,29 @@ mod watches;
 
 use super::attacker::Attacker;
 use crate::{arguments::Mode, client::requests::*};
-use data::{BIG_VALUE_BYTES, HOT_KEY, STORED};
-pub(super) use data::{Data, MANY_USERS, SHORT_PREFIX};
+use data::{BIG_VALUE_BYTES, HOT_KEY};
+pub(super) use data::{Data, MANY_USERS};
+use holdfast_harness::attacks as table;
 
+#[derive(Clone, Copy)]
 pub(super) struct Attack {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
-    /// Starts the attack's loops.
-    pub(super) start: fn(&Attacker),
+    loops: Loops,
     pub(super) data: Data,
     pub(super) privilege: Privilege,
     pub(super) target: Target,
     /// False for long commands and large values, which delay all other requests of a member.
     pub(super) has_latency_target: bool,
+}
+
+/// What an attack runs.
+#[derive(Clone, Copy)]
+enum Loops {
+    /// The loops that this function starts.
+    Own(fn(&Attacker)),
+    /// A flood of one request for 100,000 keys.
+    Flood(&'static table::Attack),
 }
 
 /// Who attacks.
@@ -46,7 +59,20 @@ pub(super) enum Target {
     AuditLog,
 }
 
-pub(super) const ALL: &[Attack] = &[
+pub(super) fn all() -> impl Iterator<Item = Attack> {
+    let floods = table::ATTACKS.iter().map(|row| Attack {
+        name: row.name,
+        about: row.about,
+        loops: Loops::Flood(row),
+        data: Data::SmallKeys,
+        privilege: Privilege::User,
+        target: Target::Service,
+        has_latency_target: keys::is_plain_read(row),
+    });
+    WITH_OWN_LOOPS.iter().copied().chain(floods)
+}
+
+const WITH_OWN_LOOPS: &[Attack] = &[
     attack(
         "none",
         "no attack: shows the noise of the machine",
@@ -72,10 +98,6 @@ pub(super) const ALL: &[Attack] = &[
         "100,000 leases that end together",
         leases::expire_together,
     ),
-    attack("long-reads", "2,000 reads over 100,000 keys", |a| {
-        a.flood(8, 2_000, RANGE, &list(STORED))
-    })
-    .after(Data::SmallKeys),
     attack(
         "huge-reads",
         "4 reads of 300 values of 1.4 MB among 100,000 small ones",
@@ -138,25 +160,10 @@ pub(super) const ALL: &[Attack] = &[
     })
     .without_latency_target(),
     attack(
-        "huge-txns",
-        "transactions that write 4,000 keys, or write one and read or compare 100,000",
-        keys::huge_txns,
-    )
-    .after(Data::SmallKeys)
-    .without_latency_target(),
-    attack(
-        "nested-ranges",
-        "a put with 96,000 nested counts of 100,000 keys, halved until it is accepted",
-        keys::nested_ranges,
-    )
-    .after(Data::ShortKeys)
-    .without_latency_target(),
-    attack(
         "mass-deletes",
-        "a delete of 100,000 keys, and deletes and revocations of 24,000 each",
+        "deletes and revocations of 24,000 new keys each",
         keys::mass_deletes,
     )
-    .after(Data::SmallKeys)
     .without_latency_target(),
     attack(
         "mass-expiry",
@@ -164,12 +171,6 @@ pub(super) const ALL: &[Attack] = &[
         leases::expire_large,
     )
     .without_latency_target(),
-    attack(
-        "sorted-reads",
-        "reads that sort 100,000 keys by value and return one",
-        keys::sorted_reads,
-    )
-    .after(Data::SmallKeys),
     attack(
         "deep-history",
         "watches and reads from the start of a history of 200,000 changes",
@@ -273,7 +274,7 @@ const fn attack(name: &'static str, about: &'static str, start: fn(&Attacker)) -
     Attack {
         name,
         about,
-        start,
+        loops: Loops::Own(start),
         data: Data::None,
         privilege: Privilege::User,
         target: Target::Service,
@@ -282,6 +283,13 @@ const fn attack(name: &'static str, about: &'static str, start: fn(&Attacker)) -
 }
 
 impl Attack {
+    pub(super) fn start(&self, attacker: &Attacker) {
+        match self.loops {
+            Loops::Own(start) => start(attacker),
+            Loops::Flood(row) => keys::flood(attacker, row),
+        }
+    }
+
     /// Whether the attack is meaningful in this mode. Attacks by many users run only between
     /// tenants: in the same tenant, B's fair share would be that of one user among hundreds.
     pub(super) fn applies_to(&self, mode: Mode) -> bool {
