@@ -7,8 +7,8 @@ use super::{
         WATCH, cancel, continued, open, setting, stream_id, window_update,
     },
     frames::{
-        ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, PING,
-        SETTINGS, call_headers, data, field, frame, grpc, unary,
+        ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE,
+        NEWEST_ENTRY, PING, SETTINGS, call_headers, data, field, frame, grpc, indexed_field, unary,
     },
     target::{Cost, Target},
 };
@@ -153,13 +153,10 @@ async fn a_continuation_flood_ends_the_connection() {
 /// CVE-2019-9516 refers to empty headers, which cost only their bookkeeping.
 #[tokio::test]
 async fn an_hpack_bomb_is_not_expanded() {
-    const NEWEST_ENTRY: u8 = 0x80 | 62;
-    const WITH_INDEXING: u8 = 0x40;
     holdfast_only!();
     let target = Target::start().await;
     for value in ["v".repeat(4_000), String::new()] {
-        let mut entry = field("x", &value);
-        entry[0] = WITH_INDEXING;
+        let entry = indexed_field("x", &value);
         // With the long value, this is 64 MB for each request.
         let block = [call_headers(PUT), entry, vec![NEWEST_ENTRY; 16_000]].concat();
         for reads in [Reads::Nothing, Reads::Everything] {
@@ -267,15 +264,20 @@ async fn streams_in_a_dependency_loop_are_served() {
     target.withstands(Cost::FRAMES, attack).await;
 }
 
-/// The client asks for 2 GiB, and permits no byte. In CVE-2019-9517 it permits all, and reads none.
+/// The client asks for 2 GiB, and permits no byte, or only the default window. In CVE-2019-9517 it
+/// permits all, and reads none.
 #[tokio::test]
 async fn responses_behind_closed_windows_use_bounded_memory() {
     holdfast_only!();
     let open_window = i32::MAX as u32;
-    for (window, reads) in [(0, Reads::Everything), (open_window, Reads::Nothing)] {
+    for (window, more_for_connection, reads) in [
+        (0, open_window - 65_535, Reads::Everything),
+        (65_535, 1, Reads::Nothing),
+        (open_window, open_window - 65_535, Reads::Nothing),
+    ] {
         let target = Target::start().await;
         let mut client = Client::connect(target.port, &[(INITIAL_WINDOW_SIZE, window)]).await;
-        client.send(&window_update(0, open_window - 65_535)).await;
+        client.send(&window_update(0, more_for_connection)).await;
         let step = |number| unary(stream_id(number), RANGE, &get("large"));
         let attack = flood(client, reads, 2_000, step);
         target.withstands(Cost::CALLS, attack).await;

@@ -1,15 +1,16 @@
 //! A client that sends any frames, and shows those of the server.
 
 use super::frames::{
-    ACK, Attacker, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM,
-    SETTINGS, WINDOW_UPDATE, call_headers, frame, unary,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, PING,
+    RST_STREAM, SETTINGS, WINDOW_UPDATE, call_headers, frame, unary,
 };
+use futures::FutureExt;
 use holdfast_harness::{soon, wire::get};
 use holdfast_proto::etcdserverpb as pb;
 use prost::Message;
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
 };
 
@@ -33,6 +34,9 @@ pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// After this time without progress, a sender assumes that the server has stopped reading. On a
 /// busy machine that can be wrong, which only shortens an attack.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The size of each window before settings and updates (RFC 9113, section 6.9.2).
+const DEFAULT_WINDOW: i64 = 65_535;
 
 /// The identifier of a client's stream, counted from 0.
 pub(crate) fn stream_id(number: u32) -> u32 {
@@ -101,28 +105,43 @@ pub(crate) struct Client {
     barriers: u64,
     /// The error code of the last GOAWAY that was read.
     pub(crate) goaway: Option<u32>,
+    /// The server's setting for the send window of each stream.
+    initial_window: i64,
+    /// The server's window updates, minus the bytes of [`Self::upload`]. Stream 0 is the
+    /// connection.
+    window_changes: HashMap<u32, i64>,
 }
 
 impl Client {
     /// Connects, and exchanges the settings.
     pub(crate) async fn connect(port: u16, settings: &[(u16, u32)]) -> Self {
-        let mut client = Self::over(Attacker::connect(port, settings).await.socket);
-        assert_eq!(client.next().await.kind, SETTINGS);
+        let mut client = Self::silent(port).await;
+        let own = settings
+            .iter()
+            .flat_map(|(id, value)| setting(*id, *value).split_off(9));
+        let own = frame(SETTINGS, 0, 0, &own.collect::<Vec<_>>());
+        client.send(&[PREFACE, &own].concat()).await;
+        let theirs = client.next().await;
+        assert_eq!(theirs.kind, SETTINGS);
+        for at in (0..theirs.payload.len()).step_by(6) {
+            if theirs.payload[at..at + 2] == INITIAL_WINDOW_SIZE.to_be_bytes() {
+                client.initial_window = theirs.number(at + 2).into();
+            }
+        }
         client.send(&frame(SETTINGS, ACK, 0, &[])).await;
         client
     }
 
     /// Connects, and sends nothing.
     pub(crate) async fn silent(port: u16) -> Self {
-        Self::over(TcpStream::connect(("127.0.0.1", port)).await.unwrap())
-    }
-
-    fn over(socket: TcpStream) -> Self {
+        let socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         socket.set_nodelay(true).unwrap();
         Self {
             socket: BufReader::new(socket),
             barriers: 0,
             goaway: None,
+            initial_window: DEFAULT_WINDOW,
+            window_changes: HashMap::new(),
         }
     }
 
@@ -135,6 +154,41 @@ impl Client {
     pub(crate) async fn offer(&mut self, bytes: &[u8]) -> bool {
         let sent = tokio::time::timeout(STALL_TIMEOUT, self.socket.write_all(bytes));
         matches!(sent.await, Ok(Ok(())))
+    }
+
+    /// Sends bytes of a stream within the server's windows, and discards the server's frames.
+    /// Returns `false` if the server ends the stream or the connection, or gives no window for
+    /// `stall_timeout`.
+    pub(crate) async fn upload(
+        &mut self,
+        stream: u32,
+        mut bytes: &[u8],
+        stall_timeout: Duration,
+    ) -> bool {
+        while !bytes.is_empty() {
+            let change = |stream| self.window_changes.get(&stream).copied().unwrap_or(0);
+            let window = (DEFAULT_WINDOW + change(0)).min(self.initial_window + change(stream));
+            if window <= 0 || self.socket.fill_buf().now_or_never().is_some() {
+                // Unlike `read`, `fill_buf` loses no bytes when it is canceled.
+                let input = tokio::time::timeout(stall_timeout, self.socket.fill_buf());
+                let ends = |frame: Frame| {
+                    frame.stream == stream && (frame.kind == RST_STREAM || frame.ends_stream())
+                };
+                if input.await.is_err() || self.read().await.is_none_or(ends) {
+                    return false;
+                }
+                continue;
+            }
+            let (now, later) = bytes.split_at(bytes.len().min(window as usize).min(16_384));
+            for stream in [0, stream] {
+                *self.window_changes.entry(stream).or_default() -= now.len() as i64;
+            }
+            if !self.offer(&frame(DATA, 0, stream, now)).await {
+                return false;
+            }
+            bytes = later;
+        }
+        true
     }
 
     /// The next frame, or `None` at the end of the connection.
@@ -154,6 +208,8 @@ impl Client {
         let frame = soon("a frame or the end of the connection", read).await?;
         if frame.kind == GOAWAY {
             self.goaway = Some(frame.number(4));
+        } else if frame.kind == WINDOW_UPDATE {
+            *self.window_changes.entry(frame.stream).or_default() += i64::from(frame.number(0));
         }
         Some(frame)
     }

@@ -1,14 +1,14 @@
 //! Memory that handlers keep after a request's bytes are read. An account must count it.
 
 use super::{
-    client::{Client, open, stream_id, window_update},
+    client::{Client, RANGE, open, stream_id, window_update},
     frames::{
-        DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, call_headers, data, field,
-        frame,
+        DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, NEWEST_ENTRY, call_headers,
+        data, field, frame, indexed_field,
     },
-    target::{Cost, MIB, Target},
+    target::{Cost, Target},
 };
-use holdfast_harness::{ServerOptions, holdfast_only};
+use holdfast_harness::{MIB, PATIENCE, ServerOptions, holdfast_only};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// A keep-alive for lease 1, with gRPC's prefix.
@@ -62,10 +62,7 @@ async fn send_expanding(
     count: u32,
     request: impl Fn(u32, &[u8]) -> Vec<u8>,
 ) {
-    const NEWEST_ENTRY: u8 = 0x80 | 62;
-    const WITH_INDEXING: u8 = 0x40;
-    let mut entry = field("x", &"v".repeat(4_000));
-    entry[0] = WITH_INDEXING;
+    let entry = indexed_field("x", &"v".repeat(4_000));
     client.send(&request(stream_id(first), &entry)).await;
     for number in first + 1..first + count {
         client
@@ -93,10 +90,7 @@ fn http_request(stream: u32, method: &str, path: &str, more: &[u8]) -> Vec<u8> {
 #[ignore = "slow: sends 18,000 requests with long headers"]
 async fn the_headers_of_requests_that_wait_are_counted() {
     holdfast_only!();
-    let limit = Cost {
-        memory_bytes: 128 * MIB,
-        ..Cost::CALLS
-    };
+    let limit = Cost::mebibytes(128);
     let page = |stream, more: &[u8]| http_request(stream, "GET", "/version", more);
     let gateway = |stream, more: &[u8]| http_request(stream, "POST", "/v3/watch", more);
     let call = |stream, more: &[u8]| {
@@ -125,4 +119,37 @@ async fn the_headers_of_requests_that_wait_are_counted() {
         };
         target.withstands(limit, attack).await;
     }
+}
+
+/// Each reference to a short header is one byte on the wire, but counts as 34 bytes of the decoded
+/// header list.
+#[tokio::test]
+async fn calls_with_many_headers_that_never_send_their_body_use_bounded_memory() {
+    // One less than the maximum number of streams per connection.
+    const CALLS: u32 = 19_999;
+    holdfast_only!();
+    let target = Target::start().await;
+    let block = [
+        call_headers(RANGE),
+        indexed_field("a", "b"),
+        vec![NEWEST_ENTRY; 899],
+    ]
+    .concat();
+    let attack = async {
+        let mut client = Client::connect(target.port, &[]).await;
+        for number in 0..CALLS {
+            client
+                .send(&frame(HEADERS, END_HEADERS, stream_id(number), &block))
+                .await;
+            if number % 100 == 0 {
+                client.barrier().await.unwrap();
+            }
+        }
+        client
+    };
+    let limit = Cost {
+        memory_bytes: 400 * MIB,
+        cpu: 9 * PATIENCE,
+    };
+    target.withstands(limit, attack).await;
 }

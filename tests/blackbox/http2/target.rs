@@ -1,12 +1,11 @@
 //! A server under attack, and the limits of what the attack may cost.
 
 use holdfast_harness::{
-    PATIENCE, Raw, Server, ServerOptions, cpu_time, eventually, peak_rss_bytes, rss_bytes, soon,
+    MIB, PATIENCE, Raw, Server, ServerOptions, cpu_time, eventually, peak_rss_bytes, rss_bytes,
+    soon,
     wire::{get, put, values},
 };
 use std::time::Duration;
-
-pub(crate) const MIB: u64 = 1 << 20;
 
 /// What one attack may cost the server.
 #[derive(Clone, Copy)]

@@ -3,7 +3,7 @@
 
 use crate::http2::{
     client::{Client, RANGE, WATCH, open, stream_id},
-    frames::{Attacker, HEADERS, INITIAL_WINDOW_SIZE, grpc, unary},
+    frames::{HEADERS, INITIAL_WINDOW_SIZE, grpc, unary},
     target::{Cost, Target},
 };
 use futures::StreamExt;
@@ -35,10 +35,7 @@ async fn unread_snapshots_do_not_delay_other_clients() {
     holdfast_only!();
     let server = Server::start_with(ServerOptions::new().flag("--workers=1"));
     let good = server.raw().await;
-    let value = "v".repeat(1 << 20);
-    for n in 0..8 {
-        good.put(put(&format!("k{n}"), &value)).await.unwrap();
-    }
+    good.fill("k", 8, &"v".repeat(1 << 20)).await;
     let mut bad = Client::connect(server.port(), &[]).await;
     for stream in (0..12).map(stream_id) {
         bad.send(&unary(stream, SNAPSHOT, &pb::SnapshotRequest {}))
@@ -57,11 +54,7 @@ async fn long_read_transactions_do_not_delay_other_clients() {
     const KEYS: usize = 6_000;
     holdfast_only!();
     let target = small_target().await;
-    let value = "v".repeat(1_000);
-    for batch in 0..KEYS / 100 {
-        let puts = (0..100).map(|n| put(&format!("k/{batch}/{n}"), &value).op());
-        target.other.txn(always(puts.collect())).await.unwrap();
-    }
+    target.other.fill("k/", KEYS, &"v".repeat(1_000)).await;
     let reads = always(vec![range("k/", "k0").op(); 100]);
     let mut bad = Client::connect(target.port, &[(INITIAL_WINDOW_SIZE, 0)]).await;
     let attack = async {
@@ -125,14 +118,7 @@ async fn a_flood_of_watch_creations_uses_bounded_memory() {
     use pb::watch_request::RequestUnion;
     holdfast_only!();
     let target = Target::start().await;
-    let value = "v".repeat(1 << 10);
-    for n in 0..50 {
-        target
-            .other
-            .put(put(&format!("k{n}"), &value))
-            .await
-            .unwrap();
-    }
+    target.other.fill("k", 50, &"v".repeat(1 << 10)).await;
     let create = |key: Vec<u8>| {
         grpc(&pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
@@ -159,11 +145,11 @@ async fn a_flood_of_watch_creations_uses_bounded_memory() {
         progress.repeat(2_000),
         cancel.repeat(1_000),
     ] {
-        let mut bad = Attacker::connect(target.port, &[]).await.paced().await;
-        assert!(bad.send(&open(1, WATCH), PATIENCE).await);
+        let mut bad = Client::connect(target.port, &[]).await;
+        bad.send(&open(1, WATCH)).await;
         let attack = async {
             for _ in 0..600 {
-                if !bad.data(1, &storm, Duration::from_millis(300)).await {
+                if !bad.upload(1, &storm, Duration::from_millis(300)).await {
                     break;
                 }
             }
@@ -215,17 +201,12 @@ async fn a_slowly_read_range_stream_returns_one_revision() {
     holdfast_only!();
     let server = Server::start();
     let good = server.raw().await;
-    let write_all = async |suffix: &str, value: &str| {
-        for first in (0..KEYS).step_by(100) {
-            let puts = (first..first + 100).map(|n| put(&format!("k{n:04}{suffix}"), value).op());
-            good.txn(always(puts.collect())).await.unwrap();
-        }
-    };
-    write_all("", &"a".repeat(8_000)).await;
+    good.fill("k", KEYS, &"a".repeat(8_000)).await;
     let revision = good.revision().await;
     let mut stream = good.range_stream(range("k", "l")).await.unwrap();
-    write_all("", &"b".repeat(8_000)).await;
-    write_all("-", "b").await;
+    good.fill("k", KEYS, &"b".repeat(8_000)).await;
+    // These keys lie ahead of the stream.
+    good.fill("k9", KEYS, "b").await;
     // Longer than the server keeps its first snapshot.
     tokio::time::sleep(Duration::from_millis(5_500)).await;
     let mut keys = 0;
