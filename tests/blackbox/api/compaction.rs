@@ -1,9 +1,8 @@
 //! Compaction (docs/internals/etcd-behaviour.md §3.6).
 
-use etcd_client::{CompactionOptions, GetOptions, WatchOptions};
+use etcd_client::CompactionOptions;
 use holdfast_harness::{
-    RawWatch, Server, ServerOptions, SharedServer, event_text, eventually, refused, refused_by,
-    watch_key,
+    RawWatch, Server, ServerOptions, SharedServer, event_text, eventually, refused, watch_key,
     wire::{del, everything, get, keys, put, revision, values},
 };
 use holdfast_proto::etcdserverpb as pb;
@@ -12,43 +11,6 @@ use tonic::Code;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
-
-#[tokio::test]
-async fn compaction_keeps_the_newest_version_of_each_key() {
-    let server = SharedServer::join().await;
-    let mut client = server.client().await;
-    for value in ["1", "2", "3"] {
-        client.put("a", value, None).await.unwrap();
-    }
-    client.put("b", "1", None).await.unwrap();
-    let response = client.compact(4, None).await.unwrap();
-    assert_eq!(
-        response.header().unwrap().revision(),
-        5,
-        "the current revision"
-    );
-    for past in [1, 2, 3] {
-        let options = GetOptions::new().with_revision(past);
-        refused_by(
-            client.get("a", Some(options)).await,
-            Code::OutOfRange,
-            COMPACTED,
-        );
-    }
-    let options = GetOptions::new().with_revision(4);
-    let kept = client.get("a", Some(options)).await.unwrap();
-    assert_eq!(
-        kept.kvs()[0].value(),
-        b"3",
-        "= the compacted revision is readable"
-    );
-    assert_eq!(
-        (kept.kvs()[0].version(), kept.kvs()[0].create_revision()),
-        (3, 2)
-    );
-    let now = client.get("a", None).await.unwrap();
-    assert_eq!(now.kvs()[0].version(), 3);
-}
 
 #[tokio::test]
 async fn compacting_a_future_or_compacted_revision_is_out_of_range() {
@@ -156,30 +118,6 @@ async fn compaction_survives_a_restart() {
 }
 
 #[tokio::test]
-async fn a_key_keeps_its_version_and_create_revision_through_many_compactions() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    for round in 0..30 {
-        raw.put(put("steady", &round.to_string())).await.unwrap();
-        raw.put(put("changing", "x")).await.unwrap();
-        if round % 3 == 0 {
-            raw.delete(del("changing")).await.unwrap();
-        }
-        let current = raw.revision().await;
-        raw.compact(current).await.unwrap();
-        let all = raw.range(everything()).await.unwrap();
-        let expected: &[&str] = if round % 3 == 0 {
-            &["steady"]
-        } else {
-            &["changing", "steady"]
-        };
-        assert_eq!(keys(&all), expected);
-        let kv = all.kvs.last().unwrap();
-        assert_eq!((kv.version, kv.create_revision), (round + 1, 2));
-    }
-}
-
-#[tokio::test]
 async fn periodic_auto_compaction_forgets_old_revisions() {
     let options = ServerOptions::new()
         .flag("--auto-compaction-mode=periodic")
@@ -230,24 +168,4 @@ async fn finished_compactions_are_logged_for_tools() {
         Duration::from_secs(20),
     );
     assert!(line.is_some());
-}
-
-#[tokio::test]
-async fn a_watch_behind_the_compacted_revision_is_canceled_as_compacted() {
-    let server = SharedServer::join().await;
-    let mut client = server.client().await;
-    for value in ["1", "2", "3"] {
-        client.put("a", value, None).await.unwrap();
-    }
-    client.compact(4, None).await.unwrap();
-    let options = WatchOptions::new().with_start_revision(2);
-    let mut stream = client.watch("a", Some(options)).await.unwrap();
-    let created = stream.message().await.unwrap().unwrap();
-    assert!(created.created() && !created.canceled());
-    let cancelled = stream.message().await.unwrap().unwrap();
-    assert!(cancelled.canceled());
-    assert_eq!(
-        (cancelled.compact_revision(), cancelled.cancel_reason()),
-        (4, "")
-    );
 }

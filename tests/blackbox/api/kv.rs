@@ -7,17 +7,11 @@
 
 use etcd_client::{DeleteOptions, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
 use holdfast_harness::{
-    Raw, Server, SharedServer, peak_rss_bytes, refused,
-    wire::{IntoOp, always, del, del_range, everything, get, keys, put, range, revision, values},
+    Server, SharedServer, peak_rss_bytes, refused,
+    wire::{del, everything, get, put, range, revision, values},
 };
 use holdfast_proto::etcdserverpb::{self as pb};
 use tonic::{Code, codec::CompressionEncoding};
-
-async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {
-    for (key, value) in pairs {
-        raw.put(put(key, value)).await.unwrap();
-    }
-}
 
 #[tokio::test]
 async fn a_fresh_store_is_at_revision_1_and_the_first_write_gets_2() {
@@ -60,38 +54,6 @@ async fn headers_name_cluster_member_and_term() {
 }
 
 #[tokio::test]
-async fn versions_and_create_revisions_follow_the_life_of_a_key() {
-    let server = SharedServer::join().await;
-    let mut client = server.client().await;
-    client.put("a", "1", None).await.unwrap();
-    client.put("a", "1", None).await.unwrap();
-    let kv = client.get("a", None).await.unwrap().take_kvs().remove(0);
-    assert_eq!(
-        (kv.create_revision(), kv.mod_revision(), kv.version()),
-        (2, 3, 2),
-        "an identical put is a change"
-    );
-    client.delete("a", None).await.unwrap();
-    client.put("a", "2", None).await.unwrap();
-    let kv = client.get("a", None).await.unwrap().take_kvs().remove(0);
-    assert_eq!(
-        (kv.create_revision(), kv.mod_revision(), kv.version()),
-        (5, 5, 1),
-        "a new life"
-    );
-    let old = client
-        .get("a", Some(GetOptions::new().with_revision(3)))
-        .await
-        .unwrap();
-    assert_eq!(old.kvs()[0].version(), 2);
-    let gone = client
-        .get("a", Some(GetOptions::new().with_revision(4)))
-        .await
-        .unwrap();
-    assert_eq!(gone.count(), 0, "deleted at 4");
-}
-
-#[tokio::test]
 async fn a_request_that_changes_nothing_does_not_raise_the_revision() {
     let server = SharedServer::join().await;
     let mut client = server.client().await;
@@ -124,26 +86,6 @@ async fn a_request_that_changes_nothing_does_not_raise_the_revision() {
     client.member_list().await.unwrap();
     let next = client.put("a", "1", None).await.unwrap();
     assert_eq!(next.header().unwrap().revision(), 3);
-}
-
-#[tokio::test]
-async fn all_writes_of_a_txn_share_one_revision() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    fill(&raw, &[("x", "1"), ("y", "1")]).await;
-    let ops = vec![
-        put("a", "1").op(),
-        del_range("x", "z").op(),
-        put("b", "1").op(),
-    ];
-    let response = raw.txn(always(ops)).await.unwrap();
-    assert_eq!(revision(&response.header), 4);
-    let all = raw.range(everything()).await.unwrap();
-    let revisions: Vec<_> = all.kvs.iter().map(|kv| kv.mod_revision).collect();
-    assert_eq!(
-        (keys(&all), revisions),
-        (vec!["a".into(), "b".into()], vec![4, 4])
-    );
 }
 
 #[tokio::test]

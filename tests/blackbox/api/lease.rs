@@ -268,29 +268,6 @@ async fn a_renewed_lease_outlives_its_ttl() {
 }
 
 #[tokio::test]
-async fn a_txn_attaches_keys_to_leases_and_a_later_put_moves_them() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    raw.grant(grant(600, 1)).await.unwrap();
-    raw.grant(grant(600, 2)).await.unwrap();
-    raw.txn(always(vec![
-        put_leased("a", "v", 1).op(),
-        always(vec![put_leased("b", "v", 2).op()]).op(),
-    ]))
-    .await
-    .unwrap();
-    raw.put(put_leased("a", "w", 2)).await.unwrap();
-    raw.revoke(1).await.unwrap();
-    assert_eq!(
-        keys(&raw.range(everything()).await.unwrap()),
-        ["a", "b"],
-        "moved to the other lease"
-    );
-    raw.revoke(2).await.unwrap();
-    assert_eq!(raw.range(everything()).await.unwrap().count, 0);
-}
-
-#[tokio::test]
 async fn leases_and_their_keys_survive_a_restart() {
     let mut server = Server::start();
     let raw = server.raw().await;

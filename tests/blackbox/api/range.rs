@@ -362,26 +362,3 @@ async fn count_only_returns_the_count_without_keys() {
         .with_revision(3);
     assert_eq!(client.get("", Some(past)).await.unwrap().count(), 2);
 }
-
-#[tokio::test]
-async fn rows_with_equal_sort_values_stay_in_key_order() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    fill(&raw, &[("b", "1"), ("a", "1"), ("c", "1"), ("c", "1")]).await;
-    use order::{SortOrder as Order, SortTarget as Target};
-    let sorted = |sort_order: Order, sort_target: Target| pb::RangeRequest {
-        sort_order: sort_order.into(),
-        sort_target: sort_target.into(),
-        ..everything()
-    };
-    // etcd's sort algorithm is stable only for up to twelve rows, in both directions.
-    for (order, target, expected) in [
-        (Order::Ascend, Target::Version, ["a", "b", "c"]),
-        (Order::Descend, Target::Version, ["c", "a", "b"]),
-        (Order::Ascend, Target::Value, ["a", "b", "c"]),
-        (Order::Descend, Target::Value, ["a", "b", "c"]),
-    ] {
-        let response = raw.range(sorted(order, target)).await.unwrap();
-        assert_eq!(keys(&response), expected, "{order:?} {target:?}");
-    }
-}

@@ -1,5 +1,8 @@
 //! Transactions: compares, arms and what their operations see
 //! (docs/internals/etcd-behaviour.md §3.5).
+//!
+//! These tests show that each field reaches the state machine and returns. For combinations, see
+//! `storage/state/tests/machine.rs` and `tests/blackbox/differential/`.
 
 #![expect(
     clippy::unwrap_used,
@@ -9,14 +12,13 @@
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse};
 use holdfast_harness::{
-    Raw, RawWatch, SharedServer, event_text, refused, watch_prefix,
+    Raw, RawWatch, SharedServer, event_text, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, b, cmp, del, del_range, deleted, everything, exists, get,
-        keys, nested, put, put_leased, put_response, range, range_response, revision, txn, values,
+        keys, nested, put, put_leased, put_response, range_response, revision, txn, values,
     },
 };
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use tonic::Code;
 
 const RESULTS: [CompareResult; 4] = [
     CompareResult::Equal,
@@ -129,42 +131,6 @@ async fn every_compare_operator_works_on_every_target() {
 }
 
 #[tokio::test]
-async fn a_missing_key_compares_as_zero_and_fails_every_value_compare() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    raw.put(put("gone", "v")).await.unwrap();
-    raw.delete(del("gone")).await.unwrap();
-    for key in ["never", "gone"] {
-        for result in RESULTS {
-            for value in ["", "v"] {
-                assert!(
-                    !holds(
-                        &raw,
-                        vec![cmp(key, result, CompareOperand::Value(b(value)))]
-                    )
-                    .await,
-                    "a compare of a missing key's value is false, even {result:?}"
-                );
-            }
-            for given in [-1, 0, 1] {
-                for against in [
-                    CompareOperand::Version(given),
-                    CompareOperand::Create(given),
-                    CompareOperand::Mod(given),
-                    CompareOperand::Lease(given),
-                ] {
-                    assert_eq!(
-                        holds(&raw, vec![cmp(key, result, against.clone())]).await,
-                        expected(result, &0, &given),
-                        "{result:?} {against:?}: the rest compares with 0"
-                    );
-                }
-            }
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_compare_without_a_value_compares_with_zero() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
@@ -184,92 +150,6 @@ async fn a_compare_without_a_value_compares_with_zero() {
     assert!(!holds(&raw, vec![bare("a", Version)]).await);
     assert!(holds(&raw, vec![bare("a", Lease)]).await);
     assert!(holds(&raw, vec![bare("a", Value)]).await, "the empty value");
-}
-
-#[tokio::test]
-async fn a_compare_of_a_range_must_hold_for_every_key() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    for key in ["p1", "p2", "p3"] {
-        raw.put(put(key, "v")).await.unwrap();
-    }
-    raw.put(put("p2", "v")).await.unwrap();
-    let over = |compare: pb::Compare, end: &str| pb::Compare {
-        range_end: b(end),
-        ..compare
-    };
-    use CompareResult::{Equal, Greater, Less, NotEqual};
-    let value = |result, text: &str| cmp("p", result, CompareOperand::Value(b(text)));
-    assert!(holds(&raw, vec![over(value(Equal, "v"), "q")]).await);
-    assert!(!holds(&raw, vec![over(value(NotEqual, "v"), "q")]).await);
-    assert!(
-        !holds(
-            &raw,
-            vec![over(cmp("p", Equal, CompareOperand::Version(1)), "q")]
-        )
-        .await
-    );
-    assert!(
-        holds(
-            &raw,
-            vec![over(cmp("p", Less, CompareOperand::Version(3)), "q")]
-        )
-        .await
-    );
-    assert!(
-        holds(
-            &raw,
-            vec![over(cmp("p", Greater, CompareOperand::Create(1)), "\0")]
-        )
-        .await
-    );
-    assert!(
-        !holds(
-            &raw,
-            vec![over(cmp("p", Greater, CompareOperand::Create(2)), "\0")]
-        )
-        .await
-    );
-    // A range without keys is treated like a missing key.
-    assert!(
-        holds(
-            &raw,
-            vec![over(cmp("x", Equal, CompareOperand::Create(0)), "y")]
-        )
-        .await
-    );
-    assert!(
-        !holds(
-            &raw,
-            vec![over(cmp("x", Greater, CompareOperand::Create(0)), "y")]
-        )
-        .await
-    );
-    assert!(
-        !holds(
-            &raw,
-            vec![over(cmp("x", Equal, CompareOperand::Value(b(""))), "y")]
-        )
-        .await
-    );
-    assert!(
-        !holds(
-            &raw,
-            vec![over(cmp("x", NotEqual, CompareOperand::Value(b("a"))), "y")]
-        )
-        .await
-    );
-}
-
-#[tokio::test]
-async fn all_compares_must_hold() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    raw.put(put("a", "1")).await.unwrap();
-    let missing = || cmp("b", CompareResult::Equal, CompareOperand::Create(0));
-    assert!(holds(&raw, vec![exists("a"), missing()]).await);
-    assert!(!holds(&raw, vec![exists("a"), exists("b"), missing()]).await);
-    assert!(holds(&raw, vec![]).await, "no compare holds");
 }
 
 #[tokio::test]
@@ -385,120 +265,5 @@ async fn events_of_a_txn_keep_the_order_of_its_operations() {
     assert_eq!(
         events,
         ["+k/c=1@4", "+k/b=2@4", "-k/x@4", "-k/y@4", "+k/a=3@4"]
-    );
-}
-
-#[tokio::test]
-async fn a_txn_that_writes_can_read_past_revisions_but_no_future_one() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    raw.put(put("a", "1")).await.unwrap();
-    raw.put(put("a", "2")).await.unwrap();
-    let at = |revision| {
-        pb::RangeRequest {
-            revision,
-            ..get("a")
-        }
-        .op()
-    };
-    let response = raw
-        .txn(always(vec![put("a", "3").op(), at(2), at(3), at(0)]))
-        .await
-        .unwrap();
-    assert_eq!(values(range_response(&response, 1)), ["1"]);
-    assert_eq!(values(range_response(&response, 2)), ["2"]);
-    assert_eq!(values(range_response(&response, 3)), ["3"]);
-    refused(
-        raw.txn(always(vec![put("a", "4").op(), at(6)])).await,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
-}
-
-#[tokio::test]
-async fn txn_without_writes_is_a_read() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    raw.put(put("a", "1")).await.unwrap();
-    let local = pb::RangeRequest {
-        serializable: true,
-        ..get("a")
-    };
-    let response = raw
-        .txn(txn(
-            vec![exists("a")],
-            vec![get("a").op(), local.op(), range("a", "b").op()],
-            vec![],
-        ))
-        .await
-        .unwrap();
-    assert_eq!((response.succeeded, revision(&response.header)), (true, 2));
-    assert_eq!(response.responses.len(), 3);
-    for index in 0..3 {
-        assert_eq!(values(range_response(&response, index)), ["1"]);
-    }
-    let future = pb::RangeRequest {
-        revision: 9,
-        ..get("a")
-    };
-    refused(
-        raw.txn(always(vec![future.op()])).await,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
-}
-
-#[tokio::test]
-async fn the_conditional_txns_of_kubernetes_work() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    // Kubernetes' compaction key: put if the version is as expected, otherwise read.
-    let guard = |version: i64, value: &str| {
-        txn(
-            vec![cmp(
-                "compact_rev_key",
-                CompareResult::Equal,
-                CompareOperand::Version(version),
-            )],
-            vec![put("compact_rev_key", value).op()],
-            vec![get("compact_rev_key").op()],
-        )
-    };
-    assert!(raw.txn(guard(0, "0")).await.unwrap().succeeded);
-    let lost = raw.txn(guard(0, "9")).await.unwrap();
-    assert_eq!(range_response(&lost, 0).kvs[0].version, 1);
-    // Delete if unchanged, otherwise read.
-    let created = raw
-        .txn(txn(
-            vec![cmp(
-                "/registry/pods/a",
-                CompareResult::Equal,
-                CompareOperand::Mod(0),
-            )],
-            vec![put("/registry/pods/a", "pod").op()],
-            vec![get("/registry/pods/a").op()],
-        ))
-        .await
-        .unwrap();
-    let at = revision(&created.header);
-    let remove = |revision| {
-        txn(
-            vec![cmp(
-                "/registry/pods/a",
-                CompareResult::Equal,
-                CompareOperand::Mod(revision),
-            )],
-            vec![del("/registry/pods/a").op()],
-            vec![get("/registry/pods/a").op()],
-        )
-    };
-    let stale = raw.txn(remove(at - 1)).await.unwrap();
-    assert_eq!(values(range_response(&stale, 0)), ["pod"]);
-    let removed = raw.txn(remove(at)).await.unwrap();
-    assert_eq!(deleted(&removed, 0).deleted, 1);
-    let missing = raw.txn(remove(at)).await.unwrap();
-    assert_eq!(
-        (missing.succeeded, range_response(&missing, 0).count),
-        (false, 0)
     );
 }

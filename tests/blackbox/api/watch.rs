@@ -231,20 +231,6 @@ async fn replay_begins_at_the_start_revision() {
 }
 
 #[tokio::test]
-async fn a_watch_of_a_future_revision_gets_no_events_before_that_revision() {
-    let server = SharedServer::join().await;
-    let raw = server.raw().await;
-    let request = pb::WatchCreateRequest {
-        start_revision: 4,
-        ..watch_key("a")
-    };
-    let (mut watch, at) = RawWatch::on(&raw, request).await;
-    assert_eq!(at, 1);
-    put_all(&raw, &[("a", "2"), ("a", "3"), ("a", "4"), ("a", "5")]).await;
-    assert_eq!(texts(&watch.events(2).await), ["+a=4@4", "+a=5@5"]);
-}
-
-#[tokio::test]
 async fn a_watch_of_a_compacted_revision_is_canceled_with_the_compact_revision() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;

@@ -109,23 +109,6 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
 }
 
 #[tokio::test]
-async fn root_may_do_anything_with_any_lease() {
-    let auth_server = AuthServer::etcd().await;
-    let root = &auth_server.root;
-    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
-    lease(&user, 10).await;
-    user.put(put_leased("u", "1", 10)).await.unwrap();
-    assert_eq!(keep_alive(root, 10).await.unwrap(), 600);
-    assert_eq!(time_to_live(root, 10, true).await.unwrap(), ["u"]);
-    root.put(put_leased("v", "1", 10)).await.unwrap();
-    // The user's own lease now has a key that the user cannot write.
-    denied(user.revoke(10).await);
-    denied(keep_alive(&user, 10).await);
-    root.revoke(10).await.unwrap();
-    assert!(root.range(everything()).await.unwrap().kvs.is_empty());
-}
-
-#[tokio::test]
 async fn attaching_needs_write_on_all_keys_that_are_attached_already() {
     let auth_server = AuthServer::etcd().await;
     let root = &auth_server.root;

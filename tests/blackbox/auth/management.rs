@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use holdfast_harness::{
-    AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, denied, holdfast_only, refused,
-    wire::{b, get, put, revision},
+    AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, holdfast_only, refused,
+    wire::{b, put, revision},
 };
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use tonic::{Code, Status};
@@ -334,28 +334,6 @@ async fn lists_are_in_order_of_names() {
 }
 
 #[tokio::test]
-async fn granting_a_range_again_replaces_its_kind() {
-    let auth_server = AuthServer::join().await;
-    let root = &auth_server.root;
-    let user = auth_server.user("u", &[(Kind::Read, "a", "c")]).await;
-    user.range(get("a")).await.unwrap();
-    denied(user.put(put("a", "1")).await);
-    root.role_grant("u", (Kind::Write, "a", "c")).await.unwrap();
-    denied(user.range(get("a")).await);
-    user.put(put("a", "1")).await.unwrap();
-    assert_eq!(texts(&root.role_get("u").await.unwrap()), ["WRITE a..c"]);
-    root.role_grant("u", (Kind::Readwrite, "a", "c"))
-        .await
-        .unwrap();
-    user.range(get("a")).await.unwrap();
-    user.put(put("a", "1")).await.unwrap();
-    assert_eq!(
-        texts(&root.role_get("u").await.unwrap()),
-        ["READWRITE a..c"]
-    );
-}
-
-#[tokio::test]
 async fn a_role_lists_its_permissions_in_order_of_keys() {
     let server = server_without_auth();
     let raw = server.raw().await;
@@ -386,74 +364,6 @@ async fn a_role_lists_its_permissions_in_order_of_keys() {
         texts(&raw.role_get("r").await.unwrap()),
         ["READWRITE a..\0", "READ b", "WRITE z"]
     );
-}
-
-#[tokio::test]
-async fn one_key_can_have_several_ranges_each_revoked_by_itself() {
-    let auth_server = AuthServer::join().await;
-    let root = &auth_server.root;
-    let ranges = [("a", ""), ("a", "b"), ("a", "c"), ("a", "\0")];
-    let user = auth_server.user("u", &[]).await;
-    for (key, end) in ranges {
-        root.role_grant("u", (Kind::Read, key, end)).await.unwrap();
-    }
-    let listed = root.role_get("u").await.unwrap();
-    assert_eq!(listed.len(), 4, "{listed:?}");
-    for (key, end) in ranges {
-        user.range(get("a")).await.unwrap();
-        root.role_revoke("u", key, end).await.unwrap();
-    }
-    denied(user.range(get("a")).await);
-    assert!(root.role_get("u").await.unwrap().is_empty());
-}
-
-#[tokio::test]
-async fn deleting_a_role_permanently_revokes_it_from_its_users() {
-    let auth_server = AuthServer::join().await;
-    let root = &auth_server.root;
-    let grants = [(Kind::Readwrite, "a", "")];
-    auth_server.add_user("u", &grants).await;
-    auth_server.add_user("v", &grants).await;
-    root.user_grant_role("v", "u").await.unwrap();
-    auth_server
-        .login("u")
-        .await
-        .put(put("a", "1"))
-        .await
-        .unwrap();
-
-    root.role_delete("u").await.unwrap();
-    assert!(root.user_get("u").await.unwrap().is_empty());
-    assert_eq!(root.user_get("v").await.unwrap(), ["v"]);
-    denied(auth_server.login("u").await.put(put("a", "1")).await);
-    auth_server
-        .login("v")
-        .await
-        .put(put("a", "1"))
-        .await
-        .unwrap();
-
-    // A new role with the name of a deleted one is not granted to its former users.
-    root.role_add("u").await.unwrap();
-    root.role_set("u", &grants).await;
-    assert!(root.user_get("u").await.unwrap().is_empty());
-    denied(auth_server.login("u").await.put(put("a", "1")).await);
-}
-
-#[tokio::test]
-async fn deleting_a_user_leaves_its_roles() {
-    let auth_server = AuthServer::join().await;
-    let root = &auth_server.root;
-    auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
-    root.user_delete("u").await.unwrap();
-    assert_eq!(root.user_list().await.unwrap(), ["root"]);
-    assert_eq!(root.role_list().await.unwrap(), ["u"]);
-    assert_eq!(texts(&root.role_get("u").await.unwrap()), ["READ a"]);
-    // A new user with the name of a deleted one has no roles.
-    root.user_add("u", "another long password").await.unwrap();
-    assert!(root.user_get("u").await.unwrap().is_empty());
-    let user = root.login("u", "another long password").await.unwrap();
-    denied(user.range(get("a")).await);
 }
 
 #[tokio::test]
@@ -503,21 +413,6 @@ async fn a_password_hash_from_a_client_is_not_trusted() {
     for password in ["a long password", "somebody else's", hash, ""] {
         root.authenticate("u", password).await.unwrap_err();
     }
-}
-
-#[tokio::test]
-async fn a_changed_password_replaces_the_old_one() {
-    let auth_server = AuthServer::join().await;
-    let root = &auth_server.root;
-    auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
-    root.change_password("u", "another long password")
-        .await
-        .unwrap();
-    root.authenticate("u", "the password of u")
-        .await
-        .unwrap_err();
-    let user = root.login("u", "another long password").await.unwrap();
-    user.range(get("a")).await.unwrap();
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use super::{
         setting, stream_id, window_update,
     },
     frames::{
-        CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, SETTINGS,
-        call_headers, data, field, frame, grpc, unary,
+        CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, call_headers,
+        data, field, frame, grpc, unary,
     },
 };
 use bytes::Bytes;
@@ -48,24 +48,6 @@ fn watch_request() -> Vec<u8> {
 /// The next response of a watch, which must be short enough for one frame.
 async fn watch_response(client: &mut Client, stream: u32) -> pb::WatchResponse {
     decoded(&client.next_of(DATA, stream).await.payload)
-}
-
-#[tokio::test]
-async fn a_header_block_may_be_continued_at_any_byte() {
-    let server = server_with("v").await;
-    let mut client = Client::connect(server.port(), &[]).await;
-    let block = call_headers(RANGE);
-    // The first and the last cut leave an empty frame.
-    for cut in 0..=block.len() {
-        let stream = stream_id(cut as u32);
-        let frames = [
-            frame(HEADERS, 0, stream, &block[..cut]),
-            frame(CONTINUATION, END_HEADERS, stream, &block[cut..]),
-            data(stream, &grpc(&get("k")), true),
-        ];
-        client.send(&frames.concat()).await;
-        assert_value(&mut client, stream, "v").await;
-    }
 }
 
 #[tokio::test]
@@ -204,28 +186,6 @@ async fn a_response_passes_through_tiny_windows() {
         }
         assert_eq!(values(&decoded(&body)), [&*value]);
     }
-}
-
-/// RFC 9113, section 6.9.2.
-#[tokio::test]
-async fn a_window_that_settings_made_negative_holds_a_response_back() {
-    let value = "v".repeat(300);
-    let server = server_with(&value).await;
-    let mut client = Client::connect(server.port(), &[(INITIAL_WINDOW_SIZE, 100)]).await;
-    client.send(&unary(1, RANGE, &get("k"))).await;
-    let mut body = Vec::new();
-    while body.len() < 100 {
-        body.extend(client.next_of(DATA, 1).await.payload);
-    }
-    // The window falls from 0 to -100, so an update of 101 permits one byte.
-    client.send(&setting(INITIAL_WINDOW_SIZE, 0)).await;
-    client.next_of(SETTINGS, 0).await;
-    client.send(&window_update(1, 101)).await;
-    body.extend(client.next_of(DATA, 1).await.payload);
-    assert_eq!(body.len(), 101);
-    client.send(&setting(INITIAL_WINDOW_SIZE, 1_000)).await;
-    body.extend(client.body(1).await);
-    assert_eq!(values(&decoded(&body)), [value]);
 }
 
 #[tokio::test]

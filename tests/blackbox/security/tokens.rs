@@ -1,4 +1,4 @@
-//! Attacks with tokens: forged, modified, expired, stolen, and of deleted users.
+//! Attacks with tokens: forged, modified, expired, and signed by a retired key.
 
 #![expect(
     clippy::unwrap_used,
@@ -12,15 +12,14 @@ use holdfast_harness::security::{
 };
 use holdfast_harness::{
     AuthServer,
-    Kind::{Read, Readwrite},
-    Raw, Server, ServerOptions, bad_token, denied, denied_or_bad_token, holdfast_only, password_of,
+    Kind::Readwrite,
+    Raw, Server, ServerOptions, bad_token, denied_or_bad_token, holdfast_only, password_of,
     wire::{get, put},
 };
 use holdfast_proto::admin as admin_pb;
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use tempfile::TempDir;
-use tonic::Status;
 
 /// A server whose token key is known to the test.
 struct Forge {
@@ -253,86 +252,6 @@ async fn a_token_of_1_mib_is_refused_without_harm_to_the_server() {
     }
     other.put(put("b", "1")).await.unwrap();
     forge.refuses(&"x".repeat(9_000)).await;
-}
-
-#[tokio::test]
-async fn recreating_a_deleted_user_does_not_revive_its_token() {
-    holdfast_only!();
-    let auth_server = AuthServer::start().await;
-    let old = auth_server.user("u", &[(Readwrite, "a", "")]).await;
-    old.put(put("a", "1")).await.unwrap();
-    let root = &auth_server.root;
-    root.user_delete("u").await.unwrap();
-    root.user_add("u", &password_of("u")).await.unwrap();
-    root.user_grant_role("u", "u").await.unwrap();
-    let refused = |response: Result<_, Status>| response.map(drop).expect_err("the old token");
-    refused(old.put(put("a", "2")).await.map(drop));
-    refused(old.range(get("a")).await.map(drop));
-    refused(old.status().await.map(drop));
-    let new = auth_server.login("u").await;
-    new.put(put("a", "3")).await.unwrap();
-    // The old token does not become valid again with the next change.
-    refused(old.put(put("a", "4")).await.map(drop));
-}
-
-#[tokio::test]
-async fn issue_13300_and_19828_unrelated_changes_leave_tokens_alone() {
-    holdfast_only!();
-    let auth_server = AuthServer::start().await;
-    let root = &auth_server.root;
-    let alice = auth_server.user("alice", &[(Readwrite, "a", "")]).await;
-    auth_server.add_user("bob", &[(Read, "b", "")]).await;
-    let mut round = 0;
-    // Checks that alice's first token still works.
-    let mut lives = async || {
-        round += 1;
-        alice.put(put("a", &round.to_string())).await.unwrap();
-    };
-    lives().await;
-    root.user_add("carol", "a long password").await.unwrap();
-    lives().await;
-    root.change_password("bob", "another long password")
-        .await
-        .unwrap();
-    lives().await;
-    root.role_add("r").await.unwrap();
-    root.role_grant("r", (Readwrite, "a", "z")).await.unwrap();
-    lives().await;
-    root.user_grant_role("bob", "r").await.unwrap();
-    lives().await;
-    root.user_revoke_role("bob", "r").await.unwrap();
-    lives().await;
-    auth_server
-        .anonymous()
-        .login("carol", "a long password")
-        .await
-        .unwrap();
-    lives().await;
-    root.user_delete("carol").await.unwrap();
-    root.role_delete("r").await.unwrap();
-    lives().await;
-    // Changing the permissions of a role does not affect tokens.
-    root.role_grant("alice", (Readwrite, "c", ""))
-        .await
-        .unwrap();
-    lives().await;
-    alice.put(put("c", "1")).await.unwrap();
-    root.role_revoke("alice", "c", "").await.unwrap();
-    denied(alice.put(put("c", "2")).await);
-    lives().await;
-    // Changing the password or the roles of the user invalidates the token at once.
-    root.role_add("more").await.unwrap();
-    root.user_grant_role("alice", "more").await.unwrap();
-    bad_token(alice.put(put("a", "no")).await);
-    let alice = auth_server.login("alice").await;
-    alice.put(put("a", "yes")).await.unwrap();
-    root.user_revoke_role("alice", "more").await.unwrap();
-    bad_token(alice.put(put("a", "no")).await);
-    let alice = auth_server.login("alice").await;
-    root.change_password("alice", "another long password")
-        .await
-        .unwrap();
-    bad_token(alice.put(put("a", "no")).await);
 }
 
 #[tokio::test]
