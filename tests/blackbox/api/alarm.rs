@@ -121,12 +121,7 @@ async fn a_full_store_raises_nospace_until_the_alarm_is_disarmed() {
     let deleted = raw.delete(del_range("fill/", "fill0")).await.unwrap();
     assert!(deleted.deleted > 3);
     let last = revision(&deleted.header);
-    raw.compaction(pb::CompactionRequest {
-        revision: last,
-        physical: true,
-    })
-    .await
-    .unwrap();
+    raw.compact_physically(last).await.unwrap();
     raw.maintenance
         .clone()
         .defragment(pb::DefragmentRequest {})

@@ -49,12 +49,7 @@ async fn a_tombstone_at_the_compacted_revision_is_kept_for_watches() {
     raw.put(put("b", "1")).await.unwrap(); // 3
     raw.delete(del("a")).await.unwrap(); // 4
     raw.put(put("b", "2")).await.unwrap(); // 5
-    raw.compaction(pb::CompactionRequest {
-        revision: 4,
-        physical: true,
-    })
-    .await
-    .unwrap();
+    raw.compact_physically(4).await.unwrap();
     let request = pb::WatchCreateRequest {
         start_revision: 4,
         ..watch_key("a")
@@ -154,13 +149,7 @@ async fn finished_compactions_are_logged_for_tools() {
     raw.put(put("a", "1")).await.unwrap();
     raw.put(put("a", "2")).await.unwrap();
     let mark = server.log().len();
-    let response = raw
-        .compaction(pb::CompactionRequest {
-            revision: 3,
-            physical: true,
-        })
-        .await
-        .unwrap();
+    let response = raw.compact_physically(3).await.unwrap();
     assert_eq!(revision(&response.header), 3);
     let line = server.log().wait_after(
         mark,

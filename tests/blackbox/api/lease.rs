@@ -335,11 +335,7 @@ async fn leases_with_many_keys_that_end_together_let_others_write() {
     let owner = server.raw(&site.client("owner")).await;
     for id in 1..=LEASES {
         owner.grant(grant(3_600, id)).await.unwrap();
-        for first in (0..KEYS).step_by(100) {
-            let keys = first..first + 100;
-            let puts = keys.map(|key| put_leased(&format!("{id}/{key}"), "v", id).op());
-            root.txn(always(puts.collect())).await.unwrap();
-        }
+        root.fill_leased(&format!("{id}/"), KEYS, "v", id).await;
     }
     let before = root.status().await.unwrap().raft_index;
     // All leases of a deleted user expire at once.

@@ -1,8 +1,8 @@
 //! Tests that memory is bounded with many watches, connections and sockets, slow readers and large
 //! ranges.
 //!
-//! `HOLDFAST_FULL=1` runs the full sizes. Each test prints the peak resident memory of the server.
-//! The limits also apply to debug builds: they detect unbounded growth, not small differences.
+//! `HOLDFAST_FULL=1` runs the full sizes. The limits also apply to debug builds: they detect
+//! unbounded growth, not small differences.
 
 #![expect(
     clippy::unwrap_used,
@@ -11,9 +11,10 @@
 
 use bytes::Bytes;
 use holdfast_harness::{
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually, full_size, holdfast_only,
-    http_get, is_reference, peak_rss_bytes, put_delay, rss_bytes, watch_key, watch_prefix,
-    wire::{IntoOp, always, everything, get, put},
+    MIB, PATIENCE, Raw, RawWatch, Server, ServerOptions, assert_peak_rss_below, cpu_time,
+    eventually, full_size, holdfast_only, http_get, is_reference, peak_rss_bytes, put_delay,
+    rss_bytes, watch_key, watch_prefix,
+    wire::{everything, get, put},
     within,
 };
 use holdfast_proto::etcdserverpb as pb;
@@ -23,8 +24,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tonic::Code;
-
-const MIB: u64 = 1 << 20;
 
 /// Raises the limit of file descriptors for thousands of sockets. The server inherits the limit.
 fn raise_descriptor_limit() {
@@ -36,27 +35,12 @@ fn raise_descriptor_limit() {
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
-/// Prints and returns by how many bytes the server's peak resident memory exceeds `before`.
-fn report_growth(what: &str, server: &Server, before: u64) -> u64 {
-    let peak = peak_rss_bytes(server.pid());
-    let grown = peak.saturating_sub(before);
-    eprintln!(
-        "{what}: peak RSS {} MiB, {} MiB more than before",
-        peak / MIB,
-        grown / MIB
-    );
-    grown
-}
-
-/// Checks the growth for Holdfast only; with a real etcd, the tests check the behaviour.
+/// Checks the peak memory for Holdfast only; with a real etcd, the tests check the behaviour.
 #[track_caller]
-fn assert_growth_below(grown: u64, limit: u64) {
-    assert!(
-        is_reference() || grown <= limit,
-        "{} MiB, allowed are {}",
-        grown / MIB,
-        limit / MIB
-    );
+fn assert_peak_below(server: &Server, limit_bytes: u64) {
+    if !is_reference() {
+        assert_peak_rss_below(server.pid(), limit_bytes);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,10 +87,7 @@ async fn ten_thousand_watches_on_one_connection_use_bounded_memory() {
     let cpu = cpu_time(server.pid()) - cpu_before;
     assert!(cpu < Duration::from_secs(1), "{cpu:?}");
     // 16 KiB per watch is far more than a watch needs.
-    assert_growth_below(
-        report_growth("10,000 watches", &server, before),
-        (STREAMS * WATCHES) as u64 * 16 * 1024,
-    );
+    assert_peak_below(&server, before + (STREAMS * WATCHES) as u64 * 16 * 1024);
 }
 
 /// Writes `total` bytes of events with values of 64 KiB, and compacts old revisions. Returns the
@@ -157,7 +138,6 @@ async fn temporary_memory_is_freed_after_many_puts() {
     let small = async || (is_reference() || rss_bytes(server.pid()) <= limit).then_some(());
     let what = format!("at most {} MiB", limit / MIB);
     eventually(Duration::from_secs(20), &what, small).await;
-    report_growth("many puts", &server, 0);
     eprintln!("{} MiB after them", rss_bytes(server.pid()) / MIB);
 }
 
@@ -195,8 +175,7 @@ async fn a_watcher_that_never_reads_uses_bounded_memory() {
     });
     let count = write_events(&raw, total).await;
     assert_eq!(reading.await.unwrap(), count, "others are served");
-    let grown = report_growth("a watcher that never reads", &server, alone);
-    assert_growth_below(grown, 96 * MIB);
+    assert_peak_below(&server, alone + 96 * MIB);
     // Once it reads, the watcher receives all events in order, or is cancelled because of the
     // compaction.
     let mut next = 2;
@@ -239,10 +218,7 @@ async fn a_thousand_connections_use_bounded_memory() {
     .await;
     assert_eq!(counts.into_iter().sum::<i64>(), CONNECTIONS as i64);
     // 128 KiB per connection for HTTP/2 windows, buffers and a stream.
-    assert_growth_below(
-        report_growth("1,000 connections", &server, before),
-        CONNECTIONS as u64 * 128 * 1024,
-    );
+    assert_peak_below(&server, before + CONNECTIONS as u64 * 128 * 1024);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -251,14 +227,7 @@ async fn unlimited_ranges_of_a_hundred_thousand_keys_use_bounded_memory() {
     const KEYS: usize = 100_000;
     let server = Server::start_with(ServerOptions::new().flag("--unsafe-no-fsync"));
     let raw = server.raw().await;
-    let value = "v".repeat(256);
-    let indexes: Vec<_> = (0..KEYS).collect();
-    for part in indexes.chunks(128) {
-        let ops = part
-            .iter()
-            .map(|index| put(&format!("key/{index:06}"), &value).op());
-        raw.txn(always(ops.collect())).await.unwrap();
-    }
+    raw.fill("key/", KEYS, &"v".repeat(256)).await;
     let before = rss_bytes(server.pid());
     let mut size = 0;
     for _ in 0..3 {
@@ -292,10 +261,7 @@ async fn unlimited_ranges_of_a_hundred_thousand_keys_use_bounded_memory() {
     let (_, delay) = put_delay(server.pid(), &small, large).await;
     assert!(delay < Duration::from_secs(1), "{delay:?}");
     // During each of the four requests, the response exists both as rows and as encoded bytes.
-    assert_growth_below(
-        report_growth("ranges of 100,000 keys", &server, before),
-        size * 16,
-    );
+    assert_peak_below(&server, before + size * 16);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -323,10 +289,7 @@ async fn idle_sockets_do_not_lock_out_other_clients() {
         raw.put(put("a", &round.to_string())).await.unwrap();
     }
     assert_eq!(http_get(server.port(), "/health").await.status, 200);
-    assert_growth_below(
-        report_growth("2,000 silent sockets", &server, before),
-        SOCKETS as u64 * 64 * 1024,
-    );
+    assert_peak_below(&server, before + SOCKETS as u64 * 64 * 1024);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -381,7 +344,6 @@ async fn puts_that_keep_a_large_value_are_limited_by_what_they_write() {
     let codes: BTreeSet<_> = refused.map(|status| status.code() as i32).collect();
     assert_eq!(codes, BTreeSet::from([Code::ResourceExhausted as i32]));
     let size = raw.status().await.unwrap().db_size as u64;
-    println!("the database has {} MiB", size / MIB);
-    assert_growth_below(size, 500 * MIB);
-    assert_growth_below(report_growth("kept values", &server, before), 500 * MIB);
+    assert!(size <= 500 * MIB, "the database has {} MiB", size / MIB);
+    assert_peak_below(&server, before + 500 * MIB);
 }

@@ -279,12 +279,7 @@ async fn hash_kv_matches_the_model() {
     // later put. (For a revision up to the last compaction, etcd returns a hash that it stored at
     // that compaction, except after the first one.)
     for compacted in [5, last - 5, last - 4, last - 3, last - 2, last] {
-        raw.compaction(pb::CompactionRequest {
-            revision: compacted,
-            physical: true,
-        })
-        .await
-        .unwrap();
+        raw.compact_physically(compacted).await.unwrap();
         let response = raw.hash_kv(0).await.unwrap();
         assert_eq!(response.compact_revision, compacted);
         assert_eq!(
@@ -312,12 +307,7 @@ async fn hash_kv_matches_the_model_after_all_keys_are_deleted() {
     raw.delete(del("a")).await.unwrap();
     let history = history(&raw).await;
     for compacted in [2, 3, 4, 5] {
-        raw.compaction(pb::CompactionRequest {
-            revision: compacted,
-            physical: true,
-        })
-        .await
-        .unwrap();
+        raw.compact_physically(compacted).await.unwrap();
         let response = raw.hash_kv(0).await.unwrap();
         assert_eq!(
             response.hash,
@@ -382,12 +372,7 @@ async fn defragmentation_and_compaction_shrink_the_reported_size() {
     })
     .await;
     let last = raw.revision().await;
-    raw.compaction(pb::CompactionRequest {
-        revision: last,
-        physical: true,
-    })
-    .await
-    .unwrap();
+    raw.compact_physically(last).await.unwrap();
     raw.maintenance
         .clone()
         .defragment(pb::DefragmentRequest {})

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use etcd_client::{GetOptions, GetResponse, PutOptions, SortOrder, SortTarget};
 use holdfast_harness::{
-    Raw, SharedServer, refused,
+    SharedServer, refused,
     wire::{b, del_range, everything, keys, put, revision, values},
 };
 use holdfast_proto::{
@@ -26,12 +26,6 @@ fn keys_of(response: &GetResponse) -> Vec<String> {
         .iter()
         .map(|kv| kv.key_str().unwrap().to_owned())
         .collect()
-}
-
-async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {
-    for (key, value) in pairs {
-        raw.put(put(key, value)).await.unwrap();
-    }
 }
 
 #[tokio::test]
@@ -99,7 +93,7 @@ async fn a_range_returns_the_keys_from_key_to_range_end() {
 async fn past_revisions_are_readable_and_future_ones_are_not() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
-    fill(&raw, &[("a", "1"), ("a", "2"), ("b", "1")]).await;
+    raw.put_all(&[("a", "1"), ("a", "2"), ("b", "1")]).await;
     let at = |revision: i64| pb::RangeRequest {
         revision,
         ..everything()
@@ -169,17 +163,14 @@ async fn filters_are_inclusive_and_leave_the_count_alone() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
     // Create and mod revisions: a: 2, 6; b: 3, 3; c: 4, 7; d: 5, 5.
-    fill(
-        &raw,
-        &[
-            ("a", "1"),
-            ("b", "1"),
-            ("c", "1"),
-            ("d", "1"),
-            ("a", "2"),
-            ("c", "2"),
-        ],
-    )
+    raw.put_all(&[
+        ("a", "1"),
+        ("b", "1"),
+        ("c", "1"),
+        ("d", "1"),
+        ("a", "2"),
+        ("c", "2"),
+    ])
     .await;
     // The minimum and maximum mod revision, the same for the create revision, and the keys found.
     let cases: [(i64, i64, i64, i64, &[&str]); 9] = [
@@ -290,7 +281,8 @@ async fn a_target_without_an_order_sorts_only_what_the_limit_left() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
     // d, the last key, has the smallest mod revision.
-    fill(&raw, &[("d", "1"), ("c", "1"), ("b", "1"), ("a", "1")]).await;
+    raw.put_all(&[("d", "1"), ("c", "1"), ("b", "1"), ("a", "1")])
+        .await;
     let request = |limit, sort_order: order::SortOrder| pb::RangeRequest {
         limit,
         sort_order: sort_order.into(),

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use etcd_client::{EventType, WatchFilterType, WatchOptions};
 use holdfast_harness::{
-    Raw, RawWatch, Server, SharedServer, event_text, watch_key, watch_prefix,
+    RawWatch, Server, SharedServer, event_text, watch_key, watch_prefix,
     wire::{b, del, put, revision},
 };
 use holdfast_proto::{
@@ -22,12 +22,6 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 
 fn texts(events: &[Event]) -> Vec<String> {
     events.iter().map(event_text).collect()
-}
-
-async fn put_all(raw: &Raw, pairs: &[(&str, &str)]) {
-    for (key, value) in pairs {
-        raw.put(put(key, value)).await.unwrap();
-    }
 }
 
 #[tokio::test]
@@ -178,7 +172,8 @@ async fn a_watch_receives_the_events_of_its_key_range() {
         };
         watches.push((RawWatch::on(&raw, request).await.0, expected));
     }
-    put_all(&raw, &[("a", "v"), ("b", "v"), ("bb", "v"), ("c", "v")]).await;
+    raw.put_all(&[("a", "v"), ("b", "v"), ("bb", "v"), ("c", "v")])
+        .await;
     // An empty key means "\0". Without a range end, only that key is watched.
     raw.put(pb::PutRequest {
         key: Bytes::from_static(b"\0"),
@@ -204,7 +199,8 @@ async fn a_watch_receives_the_events_of_its_key_range() {
 async fn replay_begins_at_the_start_revision() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
-    put_all(&raw, &[("k/a", "1"), ("k/b", "1"), ("k/a", "2")]).await;
+    raw.put_all(&[("k/a", "1"), ("k/b", "1"), ("k/a", "2")])
+        .await;
     raw.delete(del("k/b")).await.unwrap();
     let all = ["+k/a=1@2", "+k/b=1@3", "+k/a=2@4", "-k/b@5"];
     for start in [1_usize, 2, 3, 4, 5] {
@@ -234,7 +230,8 @@ async fn replay_begins_at_the_start_revision() {
 async fn a_watch_of_a_compacted_revision_is_canceled_with_the_compact_revision() {
     let server = SharedServer::join().await;
     let raw = server.raw().await;
-    put_all(&raw, &[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")]).await;
+    raw.put_all(&[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")])
+        .await;
     raw.compact(4).await.unwrap();
     let mut watch = RawWatch::open(&raw);
     let from = |start_revision| pb::WatchCreateRequest {
@@ -277,7 +274,7 @@ async fn a_cancel_ends_only_its_watch_and_an_unknown_id_is_ignored() {
         (0, "")
     );
     watch.cancel(id).await;
-    put_all(&raw, &[("a", "unseen"), ("b", "seen")]).await;
+    raw.put_all(&[("a", "unseen"), ("b", "seen")]).await;
     let response = watch.next().await;
     assert_eq!(
         (response.watch_id, texts(&response.events)),

@@ -7,7 +7,7 @@
 )]
 
 use holdfast_harness::{
-    Raw, RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
+    RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
     wire::{IntoOp, always, b, del, del_range, get, put, put_leased, revision},
 };
 use holdfast_proto::{
@@ -18,12 +18,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 fn texts(events: &[Event]) -> Vec<String> {
     events.iter().map(event_text).collect()
-}
-
-async fn put_all(raw: &Raw, pairs: &[(&str, &str)]) {
-    for (key, value) in pairs {
-        raw.put(put(key, value)).await.unwrap();
-    }
 }
 
 #[tokio::test]
@@ -64,7 +58,7 @@ async fn previous_values_are_those_of_the_revision_before() {
         ..watch_key("a")
     };
     let (mut live, _) = RawWatch::on(&raw, request(0)).await;
-    put_all(&raw, &[("a", "1"), ("a", "2")]).await;
+    raw.put_all(&[("a", "1"), ("a", "2")]).await;
     raw.delete(del("a")).await.unwrap();
     raw.put(put("a", "3")).await.unwrap();
     let (mut replayed, _) = RawWatch::on(&raw, request(2)).await;
@@ -83,12 +77,7 @@ async fn previous_values_are_those_of_the_revision_before() {
         assert_eq!(previous, expected);
     }
     // An event has no previous value if that value is compacted.
-    raw.compaction(pb::CompactionRequest {
-        revision: 4,
-        physical: true,
-    })
-    .await
-    .unwrap();
+    raw.compact_physically(4).await.unwrap();
     let (mut late, _) = RawWatch::on(&raw, request(4)).await;
     let events = late.events(2).await;
     assert_eq!(texts(&events), ["-a@4", "+a=3@5"]);
@@ -377,7 +366,8 @@ async fn a_slow_receiver_gets_everything_in_the_end() {
 async fn a_watch_that_resumes_after_a_restart_misses_no_event() {
     let mut server = Server::start();
     let raw = server.raw().await;
-    put_all(&raw, &[("k/a", "1"), ("k/b", "1"), ("k/a", "2")]).await;
+    raw.put_all(&[("k/a", "1"), ("k/b", "1"), ("k/a", "2")])
+        .await;
     let (mut watch, _) = RawWatch::on(
         &raw,
         pb::WatchCreateRequest {

@@ -14,23 +14,12 @@ use holdfast_harness::{
     wire::{IntoOp, always, everything, get, keys, put, put_leased},
 };
 use holdfast_proto::etcdserverpb as pb;
-use tokio_stream::{StreamExt, iter};
+use tokio_stream::iter;
 use tonic::{Code, Status};
 
 async fn lease(by: &Raw, id: i64) {
     let request = pb::LeaseGrantRequest { ttl: 600, id };
     by.grant(request).await.unwrap();
-}
-
-/// Renews a lease once on a new stream. Returns its TTL.
-async fn keep_alive(by: &Raw, id: i64) -> Result<i64, Status> {
-    let requests = iter([pb::LeaseKeepAliveRequest { id }]);
-    let one = async {
-        let responses = by.lease.clone().lease_keep_alive(requests).await?;
-        let first = responses.into_inner().next().await;
-        Ok(first.expect("an answer")?.ttl)
-    };
-    soon("a keep-alive", one).await
 }
 
 /// Returns the sorted keys of the lease, which the response has only if `keys` is true.
@@ -52,13 +41,13 @@ async fn any_user_may_use_a_lease_without_keys_as_in_etcd() {
     lease(&user, 10).await;
     lease(root, 11).await;
     for id in [10, 11] {
-        assert_eq!(keep_alive(&user, id).await.unwrap(), 600);
+        assert_eq!(user.keep_alive(id).await.unwrap(), 600);
         assert!(time_to_live(&user, id, true).await.unwrap().is_empty());
     }
     assert_eq!(user.leases().await.unwrap().len(), 2);
 
     // An anonymous client may not use leases at all.
-    unidentified(keep_alive(&nobody, 10).await);
+    unidentified(nobody.keep_alive(10).await);
     unidentified(time_to_live(&nobody, 10, false).await);
     unidentified(nobody.leases().await);
     unidentified(nobody.revoke(10).await);
@@ -74,7 +63,7 @@ async fn any_user_may_use_a_lease_without_keys_as_in_etcd() {
         Code::NotFound,
         "etcdserver: requested lease not found",
     );
-    assert_eq!(keep_alive(&user, 10).await.unwrap(), 0);
+    assert_eq!(user.keep_alive(10).await.unwrap(), 0);
 }
 
 #[tokio::test]
@@ -95,7 +84,7 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
     for grants in too_little {
         root.role_set("u", grants).await;
         denied(user.revoke(10).await);
-        denied(keep_alive(&user, 10).await);
+        denied(user.keep_alive(10).await);
     }
     assert_eq!(keys(&root.range(everything()).await.unwrap()).len(), 3);
     root.role_set(
@@ -103,7 +92,7 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
         &[(Write, "a", ""), (Write, "b", "c"), (Write, "c", "")],
     )
     .await;
-    assert_eq!(keep_alive(&user, 10).await.unwrap(), 600);
+    assert_eq!(user.keep_alive(10).await.unwrap(), 600);
     user.revoke(10).await.unwrap();
     assert!(root.range(everything()).await.unwrap().kvs.is_empty());
 }
@@ -239,26 +228,26 @@ async fn in_profile_strict_a_lease_belongs_to_its_creator() {
     lease(&owner, 10).await;
     // Without keys, only the owner can use the lease.
     denied(other.revoke(10).await);
-    denied(keep_alive(&other, 10).await);
+    denied(other.keep_alive(10).await);
     denied(other.put(put_leased("x", "1", 10)).await);
     let within = always(vec![put_leased("x", "1", 10).op()]);
     denied(other.txn(within).await);
     assert!(other.leases().await.unwrap().is_empty());
     assert_eq!(owner.leases().await.unwrap(), [10]);
     assert_eq!(root.leases().await.unwrap(), [10]);
-    assert_eq!(keep_alive(&owner, 10).await.unwrap(), 600);
+    assert_eq!(owner.keep_alive(10).await.unwrap(), 600);
 
     // With keys, everyone with write permission on all of them can use the lease.
     owner.put(put_leased("o1", "1", 10)).await.unwrap();
-    assert_eq!(keep_alive(&other, 10).await.unwrap(), 600);
+    assert_eq!(other.keep_alive(10).await.unwrap(), 600);
     assert!(other.leases().await.unwrap().is_empty());
     root.put(put_leased("z", "1", 10)).await.unwrap();
-    denied(keep_alive(&other, 10).await);
+    denied(other.keep_alive(10).await);
     denied(other.revoke(10).await);
     assert!(other.leases().await.unwrap().is_empty());
 
     // The owner can still renew it, but not list foreign keys.
-    assert_eq!(keep_alive(&owner, 10).await.unwrap(), 600);
+    assert_eq!(owner.keep_alive(10).await.unwrap(), 600);
     denied(time_to_live(&owner, 10, true).await);
     assert_eq!(owner.leases().await.unwrap(), [10]);
     owner.revoke(10).await.unwrap();
@@ -280,7 +269,7 @@ async fn in_profile_strict_a_recreated_user_does_not_own_the_old_users_lease() {
     let user = auth_server.login("u").await;
     // The lease is refused to the new user until it has ended with the old one.
     assert!(user.revoke(10).await.is_err());
-    assert!(!matches!(keep_alive(&user, 10).await, Ok(1..)));
+    assert!(!matches!(user.keep_alive(10).await, Ok(1..)));
     assert!(user.leases().await.unwrap().is_empty());
     let ended = async || (root.leases().await.unwrap() == [11]).then_some(());
     eventually(PATIENCE, "the lease ends with its owner", ended).await;
@@ -300,7 +289,7 @@ async fn in_profile_strict_lease_ownership_survives_a_restart() {
     let user = raw.login("u", &password("u")).await.unwrap();
     let other = raw.login("v", &password("v")).await.unwrap();
     denied(other.revoke(10).await);
-    assert_eq!(keep_alive(&user, 10).await.unwrap(), 600);
+    assert_eq!(user.keep_alive(10).await.unwrap(), 600);
     user.revoke(10).await.unwrap();
 }
 

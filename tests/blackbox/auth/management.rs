@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 /// Asserts the error `FailedPrecondition`.
 #[track_caller]
-fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
+pub(super) fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
         response,
         Code::FailedPrecondition,
@@ -21,7 +21,7 @@ fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &s
 
 /// Asserts the error `InvalidArgument`.
 #[track_caller]
-fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
+pub(super) fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
         response,
         Code::InvalidArgument,
@@ -30,7 +30,7 @@ fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str)
 }
 
 /// Permissions as text: `READ a..b`.
-fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
+pub(super) fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
     let text = |permission: &authpb::Permission| {
         let kind = permission.perm_type().as_str_name();
         let key = String::from_utf8_lossy(&permission.key).into_owned();
@@ -44,7 +44,7 @@ fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
 }
 
 /// A server with authentication disabled.
-fn server_without_auth() -> Server {
+pub(super) fn server_without_auth() -> Server {
     Server::start_with(AuthServer::options(ServerOptions::new().without_users()))
 }
 
@@ -59,32 +59,16 @@ async fn every_change_raises_the_auth_revision_by_one_and_nothing_else_does() {
     // revision.
     macro_rules! step {
         (+ $call:expr) => {
-            $call.await.unwrap();
             expected += 1;
-            assert_eq!(
-                nobody.auth_revision().await,
-                expected,
-                "{}",
-                stringify!($call)
-            );
+            step!(= $call);
         };
         (= $call:expr) => {
             $call.await.unwrap();
-            assert_eq!(
-                nobody.auth_revision().await,
-                expected,
-                "{}",
-                stringify!($call)
-            );
+            assert_eq!(nobody.auth_revision().await, expected, stringify!($call));
         };
         (! $call:expr) => {
             $call.await.unwrap_err();
-            assert_eq!(
-                nobody.auth_revision().await,
-                expected,
-                "{}",
-                stringify!($call)
-            );
+            assert_eq!(nobody.auth_revision().await, expected, stringify!($call));
         };
     }
     step!(+ raw.user_add("root", ROOT_PASSWORD));

@@ -8,10 +8,11 @@
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
-    Raw, RawWatch, bad_token, denied, full_size, holdfast_only, reason, watch_key, watch_refusal,
+    Raw, RawWatch, bad_token, denied, full_size,
+    history::mod_revision,
+    holdfast_only, reason, watch_key, watch_refusal,
     wire::{get, put, revision},
 };
-use holdfast_proto::mvccpb::Event;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -68,10 +69,6 @@ fn keep_watching(by: &Raw, stop: &Stop) -> JoinHandle<Vec<WatchedRange>> {
         }
         all
     })
-}
-
-fn mod_revision(event: &Event) -> i64 {
-    event.kv.as_ref().unwrap().mod_revision
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,10 +11,11 @@ use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     Raw, RawWatch, Server, ServerOptions, denied, denied_or_bad_token, eventually, full_size,
+    history::mod_revision,
     holdfast_only, is_reference, reason, soon, unidentified, watch_key, watch_range,
     wire::{IntoOp, always, b, everything, put, revision},
 };
-use holdfast_proto::{etcdserverpb as pb, mvccpb};
+use holdfast_proto::etcdserverpb as pb;
 use std::{
     sync::{
         Arc,
@@ -161,10 +162,6 @@ async fn read_until_canceled(watch: &mut RawWatch) -> (Vec<i64>, Status) {
             return (seen, reason(&response.cancel_reason));
         }
     }
-}
-
-fn mod_revision(event: &mvccpb::Event) -> i64 {
-    event.kv.as_ref().unwrap().mod_revision
 }
 
 /// Checks that the events include every put of the load up to some revision, and none after `last`.

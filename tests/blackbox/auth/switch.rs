@@ -6,53 +6,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+use super::management::{failed_precondition, invalid_argument, server_without_auth, texts};
 use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,
-    refused, server_binary, unidentified,
+    server_binary, unidentified,
     wire::{get, put, revision},
 };
-use holdfast_proto::authpb;
 use std::os::unix::fs::MetadataExt;
-use tonic::{Code, Status};
-
-/// Asserts the error `FailedPrecondition`.
-#[track_caller]
-fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
-    refused(
-        response,
-        Code::FailedPrecondition,
-        &format!("etcdserver: {text}"),
-    );
-}
-
-/// Asserts the error `InvalidArgument`.
-#[track_caller]
-fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
-    refused(
-        response,
-        Code::InvalidArgument,
-        &format!("etcdserver: {text}"),
-    );
-}
-
-/// Permissions as text: `READ a..b`.
-fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
-    let text = |permission: &authpb::Permission| {
-        let kind = permission.perm_type().as_str_name();
-        let key = String::from_utf8_lossy(&permission.key).into_owned();
-        let end = String::from_utf8_lossy(&permission.range_end).into_owned();
-        match end.as_str() {
-            "" => format!("{kind} {key}"),
-            end => format!("{kind} {key}..{end}"),
-        }
-    };
-    permissions.iter().map(text).collect()
-}
-
-/// A server with authentication disabled.
-fn server_without_auth() -> Server {
-    Server::start_with(AuthServer::options(ServerOptions::new().without_users()))
-}
+use tonic::Code;
 
 #[tokio::test]
 async fn auth_is_off_at_first_and_everybody_may_administer() {

@@ -7,7 +7,6 @@ use holdfast_doubles::TestCa;
 use holdfast_harness::cluster::Tenant;
 use holdfast_harness::wire::{del, everything, keys, put};
 use holdfast_harness::{PATIENCE, eventually, holdfast_only};
-use holdfast_proto::etcdserverpb::CompactionRequest;
 
 /// A source and a target. The source's leader is member 0, which has the keys `a` and `b` only in
 /// its files.
@@ -59,11 +58,10 @@ async fn a_move_completes_although_a_repair_has_dropped_a_deletion_that_the_targ
     source.cluster.raw(1).delete(del("a")).await.unwrap();
     for follower in [1, 2].map(|member| source.cluster.raw(member)) {
         follower.put(put("c", "v")).await.unwrap();
-        let request = CompactionRequest {
-            revision: follower.revision().await,
-            physical: true,
-        };
-        follower.compaction(request).await.unwrap();
+        follower
+            .compact_physically(follower.revision().await)
+            .await
+            .unwrap();
     }
     // This finds the damage, unless the leader has found it already.
     let _ = source.root().hash_kv(0).await;

@@ -4,10 +4,7 @@ use super::{
     client::{Client, stream_id},
     frames::{HEADERS, INITIAL_WINDOW_SIZE, unary},
 };
-use holdfast_harness::{
-    Server, ServerOptions, holdfast_only, soon,
-    wire::{IntoOp, always, put, range},
-};
+use holdfast_harness::{Server, ServerOptions, holdfast_only, soon, wire::range};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
@@ -17,10 +14,7 @@ async fn streams_that_cannot_send_keep_no_thread_for_long_reads() {
     holdfast_only!();
     let server = Server::start_with(ServerOptions::new().flag("--workers=1"));
     let raw = server.raw().await;
-    for first in (0..KEYS).step_by(100) {
-        let puts = (first..first + 100).map(|number| put(&format!("k/{number}"), "").op());
-        raw.txn(always(puts.collect())).await.unwrap();
-    }
+    raw.fill("k/", KEYS, "").await;
     // Each stream reads its first page at once, and waits for a thread to read the second.
     let mut client = Client::connect(server.port(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
     let all = range("k/", "k0");

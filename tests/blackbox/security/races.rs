@@ -35,15 +35,6 @@ enum Loss {
     User,
 }
 
-/// Writes `count` keys with this prefix, in transactions.
-async fn fill(root: &Raw, prefix: &str, count: usize, value: &str) {
-    let keys: Vec<_> = (0..count).map(|key| format!("{prefix}{key:05}")).collect();
-    for some in keys.chunks(100) {
-        let puts = some.iter().map(|key| put(key, value).op());
-        root.txn(always(puts.collect())).await.unwrap();
-    }
-}
-
 #[tokio::test]
 async fn a_read_that_waited_for_memory_is_authorized_again() {
     holdfast_only!();
@@ -51,8 +42,8 @@ async fn a_read_that_waited_for_memory_is_authorized_again() {
     let auth_server = AuthServer::start_with(options).await;
     let root = &auth_server.root;
     // Both ranges are large and exceed the share of a user together.
-    fill(root, "/app/", 2_300, &"v".repeat(2_800)).await;
-    fill(root, "/secret/", 2_100, "old").await;
+    root.fill("/app/", 2_300, &"v".repeat(2_800)).await;
+    root.fill("/secret/", 2_100, "old").await;
     for loss in [Loss::User, Loss::Role, Loss::Permission] {
         let permissions = [
             (Read, "/app/", "/app0"),
@@ -97,7 +88,7 @@ async fn a_read_that_waited_for_memory_is_authorized_again() {
             Loss::Role => drop(root.user_revoke_role("alice", "alice").await.unwrap()),
             Loss::User => drop(root.user_delete("alice").await.unwrap()),
         }
-        root.put(put("/secret/00000", "written afterwards"))
+        root.put(put("/secret/00000000", "written afterwards"))
             .await
             .unwrap();
         for read in &waiting {

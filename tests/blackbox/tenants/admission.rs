@@ -5,25 +5,15 @@ use super::fair_shares::user;
 use super::{create, get_tenant};
 use futures::future::join_all;
 use holdfast_harness::{
-    Kind, PATIENCE, Raw,
+    Kind, PATIENCE,
     cluster::{Cluster, ClusterOptions, Link},
     eventually,
     security::Site,
-    wire::{CompareOperand, IntoOp, always, cmp, del_range, exists, put, put_leased, range, txn},
+    wire::{CompareOperand, IntoOp, always, cmp, del_range, exists, put, range, txn},
 };
 use holdfast_proto::etcdserverpb::{Compare, LeaseGrantRequest, compare::CompareResult};
 use std::time::Duration;
 use tonic::Code;
-
-/// Stores `count` keys that begin with `prefix`.
-async fn fill(raw: &Raw, prefix: &str, count: usize, lease: i64) {
-    for first in (0..count).step_by(100) {
-        let puts = (first..first + 100).map(|n| put_leased(&format!("{prefix}{n}"), "", lease));
-        raw.txn(always(puts.map(IntoOp::op).collect()))
-            .await
-            .unwrap();
-    }
-}
 
 #[tokio::test]
 async fn long_commands_and_large_values_succeed_beside_other_tenants_and_users() {
@@ -41,7 +31,7 @@ async fn long_commands_and_large_values_succeed_beside_other_tenants_and_users()
         }
     };
     let work = async {
-        fill(&alice, "k", 2_100, 0).await;
+        alice.fill("k", 2_100, "").await;
         let all_exist = Compare {
             range_end: "l".into(),
             ..exists("k")
@@ -153,7 +143,7 @@ async fn all_large_leases_of_a_deleted_user_end() {
             .grant(LeaseGrantRequest { id, ttl: 600 })
             .await
             .unwrap();
-        fill(&alice, &format!("k{id}/"), 1_000, id).await;
+        alice.fill_leased(&format!("k{id}/"), 1_000, "", id).await;
     }
     root.user_delete("alice").await.unwrap();
     let have_ended = async || (root.range(range("k", "l")).await.unwrap().count == 0).then_some(());

@@ -7,7 +7,7 @@ use holdfast_harness::{
     PATIENCE, Raw, RawWatch, denied, eventually,
     security::{Site, TlsServer},
     watch_key, watch_prefix,
-    wire::{CompareOperand, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
+    wire::{CompareOperand, IntoOp, cmp, del, get, in_groups, put, put_leased, range, txn},
 };
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
@@ -252,10 +252,7 @@ async fn the_lease_of_another_user_is_not_checked_key_by_key() {
         .await
         .unwrap();
     root.put(put_leased("a", "", 1)).await.unwrap();
-    for first in (0..KEYS).step_by(100) {
-        let puts = (first..first + 100).map(|n| put_leased(&format!("k{n}"), "", 1).op());
-        root.txn(always(puts.collect())).await.unwrap();
-    }
+    root.fill_leased("k", KEYS, "", 1).await;
     let units = async || get_tenant(&admin, "a").await.unwrap().usage.unwrap().units as usize;
 
     let before = units().await;
@@ -280,10 +277,7 @@ async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
     let root = a.raw(&server, "root").await;
     let alice = user(&server, &a, &root, "alice").await;
     let bob = user(&server, &a, &root, "bob").await;
-    for first in (0..KEYS).step_by(100) {
-        let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
-        root.txn(always(puts.collect())).await.unwrap();
-    }
+    root.fill("k", KEYS, "").await;
     // Alice sends a transaction with `reads` and a put, right after a write of Bob.
     let write_and = async |reads: Vec<RangeRequest>| {
         bob.put(put("m", "")).await?;

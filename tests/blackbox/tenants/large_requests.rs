@@ -48,11 +48,9 @@ async fn one_delete_of_all_events_frees_a_full_quota() {
     let events = del_range("/registry/events/", "/registry/events0");
     let deleted = raw.delete(events).await.unwrap();
     assert_eq!(deleted.deleted, EVENTS as i64);
-    let compaction = pb::CompactionRequest {
-        revision: revision(&deleted.header),
-        physical: true,
-    };
-    raw.compaction(compaction).await.unwrap();
+    raw.compact_physically(revision(&deleted.header))
+        .await
+        .unwrap();
     let disarm = pb::AlarmRequest {
         action: AlarmAction::Deactivate.into(),
         member_id: raised.member_id,

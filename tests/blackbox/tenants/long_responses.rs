@@ -6,7 +6,7 @@ use holdfast_harness::{
     cluster::{Cluster, ClusterOptions},
     wire::{IntoOp, always, del_range, deleted, nested, put, put_response, range, range_response},
 };
-use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use holdfast_proto::mvccpb::KeyValue;
 use std::cell::Cell;
 
@@ -29,11 +29,10 @@ async fn each_step_returns_its_keys_while_they_are_compacted() {
     let compact = async {
         while !is_done.get() {
             members[0].put(put("other", "")).await.unwrap();
-            let request = CompactionRequest {
-                revision: members[0].revision().await,
-                physical: true,
-            };
-            members[0].compaction(request).await.unwrap();
+            members[0]
+                .compact_physically(members[0].revision().await)
+                .await
+                .unwrap();
         }
     };
     let write = async {

@@ -6,17 +6,15 @@ use crate::disk_faults::reclaiming::contains;
 use holdfast_harness::cluster::{Cluster, ClusterOptions};
 use holdfast_harness::wire::{IntoOp, always, del_range, everything, put, revision};
 use holdfast_harness::{ApplyBarrier, PATIENCE, Raw, eventually, holdfast_only, security::Site};
-use holdfast_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
+use holdfast_proto::etcdserverpb::{DefragmentRequest, RangeRequest};
 use std::time::{Duration, Instant};
 
 /// Removes a key's present value from the store's files, which needs a checkpoint.
 async fn overwrite_and_defragment(raw: &Raw, key: &str) {
     let replaced = raw.put(put(key, "")).await.unwrap();
-    let compaction = CompactionRequest {
-        revision: revision(&replaced.header),
-        physical: true,
-    };
-    raw.compaction(compaction).await.unwrap();
+    raw.compact_physically(revision(&replaced.header))
+        .await
+        .unwrap();
     let mut maintenance = raw.maintenance.clone();
     maintenance.defragment(DefragmentRequest {}).await.unwrap();
 }

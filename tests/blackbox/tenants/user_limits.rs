@@ -12,8 +12,7 @@ use holdfast_harness::{
 };
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, PutRequest,
-    alarm_request::AlarmAction,
+    AlarmRequest, AlarmType, LeaseGrantRequest, PutRequest, alarm_request::AlarmAction,
 };
 use tonic::{Code, Status};
 
@@ -64,11 +63,9 @@ async fn flood(raw: &Raw, key: &str) -> usize {
 }
 
 async fn compact(root: &Raw) {
-    let request = CompactionRequest {
-        revision: root.revision().await,
-        physical: true,
-    };
-    root.compaction(request).await.unwrap();
+    root.compact_physically(root.revision().await)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

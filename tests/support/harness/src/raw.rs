@@ -2,7 +2,7 @@
 
 use crate::{
     PATIENCE,
-    wire::{in_groups, numbered, put_leased},
+    wire::{in_groups, numbered, put, put_leased},
 };
 use holdfast_proto::etcdserverpb as pb;
 use pb::{
@@ -69,15 +69,9 @@ macro_rules! unary {
 impl Raw {
     /// Connects to `endpoint` (`http://address:port`).
     pub async fn connect(endpoint: &str) -> Self {
-        Self::try_connect(endpoint)
-            .await
-            .expect("a raw client connects")
-    }
-
-    /// Connects to `endpoint`, or returns the error.
-    pub async fn try_connect(endpoint: &str) -> Result<Self, tonic::transport::Error> {
-        let endpoint = Endpoint::from_shared(endpoint.to_owned())?.connect_timeout(PATIENCE);
-        Ok(Self::over(endpoint.connect().await?))
+        let endpoint = Endpoint::from_shared(endpoint.to_owned()).expect("an endpoint");
+        let channel = endpoint.connect_timeout(PATIENCE).connect().await;
+        Self::over(channel.expect("a raw client connects"))
     }
 
     /// Creates the clients for an existing connection.
@@ -172,6 +166,18 @@ impl Raw {
         .await
     }
 
+    /// Compaction at `revision` that returns when the rows are removed.
+    pub async fn compact_physically(
+        &self,
+        revision: i64,
+    ) -> Result<pb::CompactionResponse, Status> {
+        self.compaction(pb::CompactionRequest {
+            revision,
+            physical: true,
+        })
+        .await
+    }
+
     /// Lease.LeaseRevoke.
     pub async fn revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Status> {
         let request = pb::LeaseRevokeRequest { id };
@@ -211,6 +217,13 @@ impl Raw {
             .hash_kv(request)
             .await?
             .into_inner())
+    }
+
+    /// Writes these keys and values, each in a revision of its own.
+    pub async fn put_all(&self, pairs: &[(&str, &str)]) {
+        for (key, value) in pairs {
+            self.put(put(key, value)).await.expect("the key is written");
+        }
     }
 
     /// Writes `count` [`numbered`] keys.
