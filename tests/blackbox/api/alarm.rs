@@ -1,11 +1,5 @@
 //! The quota and the alarms (docs/internals/etcd-behaviour.md §3.10).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use etcd_client::{AlarmAction, AlarmType};
 use holdfast_harness::{
     Raw, Server, ServerOptions, http_get, is_reference, refused, refused_by,

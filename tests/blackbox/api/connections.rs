@@ -1,10 +1,5 @@
 //! Clients that open streams or connections without using them. They must not affect other clients.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use crate::http2::{
     client::{Client, RANGE, open, stream_id},
     frames::{INITIAL_WINDOW_SIZE, data, grpc, unary},

@@ -1,11 +1,6 @@
 //! HTTP on the client port and on `--listen-metrics-urls`
 //! (docs/internals/etcd-behaviour.md §1.13, §5.1).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, RawWatch, Server, ServerOptions, eventually, free_port, http_get, http_request,
     watch_key,

@@ -1,10 +1,5 @@
 //! Revisions, Put and DeleteRange (docs/internals/etcd-behaviour.md §3.1, §3.4).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use etcd_client::{DeleteOptions, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
 use holdfast_harness::{
     Server, SharedServer, peak_rss_bytes, refused,

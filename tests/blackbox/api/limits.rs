@@ -4,11 +4,6 @@
 //! `HOLDFAST_FULL=1` runs the full sizes. The limits also apply to debug builds: they detect
 //! unbounded growth, not small differences.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use bytes::Bytes;
 use holdfast_harness::{
     MIB, PATIENCE, Raw, RawWatch, Server, ServerOptions, assert_peak_rss_below, cpu_time,

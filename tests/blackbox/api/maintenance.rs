@@ -1,12 +1,6 @@
 //! Maintenance, the member list and health
 //! (docs/internals/etcd-behaviour.md §1.7, §1.8, §1.11, §3.12).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, SharedServer, eventually,
     history::History,

@@ -1,11 +1,6 @@
 //! Clients that differ from the newest official ones in the HTTP/2 preface, in the authority, or in
 //! how they authenticate.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::{Dial, Site, get as page};
 use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Raw, Server, ServerOptions, denied, free_port, holdfast_only,

@@ -1,10 +1,5 @@
 //! Range (docs/internals/etcd-behaviour.md §3.2).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use bytes::Bytes;
 use etcd_client::{GetOptions, GetResponse, PutOptions, SortOrder, SortTarget};
 use holdfast_harness::{

@@ -1,10 +1,5 @@
 //! RangeStream (docs/internals/etcd-behaviour.md §3.3).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use etcd_client::GetOptions;
 use holdfast_harness::{
     Raw, SharedServer, refused,

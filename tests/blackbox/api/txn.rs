@@ -4,12 +4,6 @@
 //! These tests show that each field reaches the state machine and returns. For combinations, see
 //! `storage/state/tests/machine.rs` and `tests/blackbox/differential/`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse};
 use holdfast_harness::{
     Raw, RawWatch, SharedServer, event_text, watch_prefix,

@@ -1,10 +1,5 @@
 //! Transactions that the server rejects (docs/internals/etcd-behaviour.md §3.5).
 
-#![expect(
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     RawWatch, Server, ServerOptions, SharedServer, event_text, refused, watch_prefix,
     wire::{

@@ -1,10 +1,5 @@
 //! Watches: creation, replay and cancellation (docs/internals/etcd-behaviour.md §3.7).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use bytes::Bytes;
 use etcd_client::{EventType, WatchFilterType, WatchOptions};
 use holdfast_harness::{

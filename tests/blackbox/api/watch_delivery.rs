@@ -1,11 +1,6 @@
 //! Watch events: their order and how they are split into responses
 //! (docs/internals/etcd-behaviour.md §3.7).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
     wire::{IntoOp, always, b, del, del_range, get, put, put_leased, revision},

@@ -1,11 +1,6 @@
 //! Watch progress notifications, requested and periodic, and the use of watches in Kubernetes
 //! (docs/internals/etcd-behaviour.md §3.7, §6.3).
 
-#![expect(
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     RawWatch, Server, ServerOptions, SharedServer, event_text, watch_key,
     wire::{CompareOperand, IntoOp, cmp, del, get, put, revision, txn},

@@ -1,11 +1,6 @@
 //! Manages users and roles with an unmodified etcdctl: the one on `PATH`, and the one in
 //! `ETCDCTL37_BIN` if set.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{AuthServer, Server, ServerOptions, require_program};
 use std::{
     env,

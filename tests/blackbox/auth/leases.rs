@@ -1,12 +1,6 @@
 //! Leases and the permissions on their attached keys
 //! (docs/internals/etcd-behaviour.md §3.13, §3.8), and lease ownership in profile `strict`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},

@@ -1,12 +1,6 @@
 //! The permission that each request needs, and that any smaller permission is not enough
 //! (docs/internals/etcd-behaviour.md §3.13).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer, Call,
     Kind::{Read, Readwrite, Write},

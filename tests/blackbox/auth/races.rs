@@ -1,10 +1,5 @@
 //! Permission changes that run concurrently with affected requests.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},

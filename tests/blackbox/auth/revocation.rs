@@ -1,12 +1,6 @@
 //! Revocation takes effect immediately: after the revision at which access is revoked, neither
 //! streams nor requests return later data.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},

@@ -1,11 +1,6 @@
 //! Calls every RPC without a token, with an invalid token, as a user without permissions, as a user
 //! with access to all keys, and as `root`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::rpc_table::{Need, REFLECTION, Row, observe, refusable, rows};
 use holdfast_harness::{
     AuthServer, Kind, Raw, all_methods, bad_token, denied, is_reference, reason, unidentified,

@@ -1,11 +1,6 @@
 //! Enabling and disabling authentication: the preconditions, that `root` cannot be locked out, and
 //! what survives a restart (docs/internals/etcd-behaviour.md §3.13).
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::management::{failed_precondition, invalid_argument, server_without_auth, texts};
 use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,

@@ -1,10 +1,5 @@
 //! The lifetime of tokens: what invalidates them and what does not.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},

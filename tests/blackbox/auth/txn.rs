@@ -1,12 +1,6 @@
 //! Random nested transactions by users with random permissions, compared with a simple model that
 //! checks each key.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{self, Read, Readwrite, Write},

@@ -1,11 +1,6 @@
 //! A member that has missed more than the log contains receives a snapshot. For its watchers, this
 //! must only cause a delay.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     Kind, PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions, Link},

@@ -1,11 +1,6 @@
 //! Members that were down while others were added, moved or removed, and members that another one
 //! wrongly considers removed.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},

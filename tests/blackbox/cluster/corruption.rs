@@ -1,10 +1,5 @@
 //! Members whose data differs.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::{holdfastctl, restore::restore};
 use holdfast_harness::{
     PATIENCE, Server, ServerOptions,

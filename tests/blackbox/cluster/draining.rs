@@ -1,11 +1,6 @@
 //! Draining: a member closes connections gracefully, so that their clients move to another member.
 //! tonic may cancel the first request after a `GOAWAY`, so later steps use new clients.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions},

@@ -1,11 +1,5 @@
 //! Errors without a leader, and alarms in a cluster.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, SmallDisk,
     cluster::{Cluster, ClusterOptions},

@@ -1,12 +1,6 @@
 //! `--force-new-cluster`: one member continues alone, even if its log ends with an uncommitted
 //! membership change.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::holdfastctl;
 use holdfast_harness::{
     PATIENCE, Raw,

@@ -1,10 +1,5 @@
 //! `holdfastctl status`, its metrics, and the periodic verification.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::{corruption::different_backups, restore::restore};
 use crate::damage::{ctl, repaired};
 use holdfast_harness::{

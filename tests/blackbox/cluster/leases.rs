@@ -1,11 +1,6 @@
 //! Leases in a cluster of three: every RPC works on each member, and a leader change ends no lease
 //! early.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Link, Stop},

@@ -1,10 +1,5 @@
 //! A command that takes long to apply. Raft, serializable reads and other tenants must continue.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use crate::tenants::limits::limit;
 use futures::future::join_all;
 use holdfast_harness::{

@@ -1,10 +1,5 @@
 //! A member whose data is lost in part must not run: it may have voted, and it acknowledged entries.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     Exit, PATIENCE,
     cluster::{Cluster, ClusterOptions},

@@ -1,12 +1,6 @@
 //! Membership: listing, adding, learners, promotion, removal, URL changes, leadership transfer and
 //! rolling restarts.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},

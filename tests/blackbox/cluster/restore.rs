@@ -1,10 +1,5 @@
 //! Restores a lost cluster from a snapshot of one member.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::{holdfastctl, holdfastctl_in};
 use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_harness::wire::{get, put, put_leased, revision};

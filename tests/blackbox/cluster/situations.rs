@@ -1,10 +1,5 @@
 //! Checks the errors that clients get in each situation, as listed in `docs/reference/clients.md`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     Kind::Readwrite,
     PATIENCE, Raw,

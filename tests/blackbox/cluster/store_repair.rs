@@ -1,11 +1,6 @@
 //! Damage outside of a tenant's files, in the store's catalog or in the Raft log. Copying a single
 //! tenant from another member cannot repair it.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},

@@ -2,11 +2,6 @@
 //! degraded or unavailable. These tests check the verdicts, and their effects on the leadership and
 //! on client connections.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::holdfastctl_in;
 use holdfast_harness::{
     PATIENCE, RawWatch,

@@ -10,12 +10,6 @@
 //! this loss is allowed, but the server must log what it removed. Unless the file was truncated,
 //! only the last record may be lost.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     Raw, RawWatch, Server, ServerOptions, copy_folder, full_size,
     history::History,

@@ -1,12 +1,6 @@
 //! The server process: start, monitoring and shutdown by supervisors
 //! (docs/internals/etcd-behaviour.md §6), and the conditions under which it refuses to start.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     Exit, Log, PATIENCE, Server, ServerOptions, free_port, holdfast_only, http_get, is_reference,
     require_root, server_binary,

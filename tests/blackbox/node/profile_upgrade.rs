@@ -1,10 +1,5 @@
 //! Upgrades a cluster from profile `etcd` to `strict`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},

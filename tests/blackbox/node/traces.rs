@@ -1,10 +1,5 @@
 //! OpenTelemetry traces, as a collector receives them.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use bytes::Bytes;
 use holdfast_harness::security::{Dial, get as get_page, sample};
 use holdfast_harness::wire::{get, put};

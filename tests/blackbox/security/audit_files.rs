@@ -1,11 +1,6 @@
 //! Guarantees of the audit log: requests are executed only if their record is written, the files
 //! survive crashes, and manipulation is detected.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::{
     self, AuditFile,
     audit::{AuditedServer, grant_lease},

@@ -1,10 +1,5 @@
 //! HTTP pages: which are public, who can access the others, and that no other page exists.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_doubles::TestLeaf;
 use holdfast_harness::security::{Dial, Site, TlsServer, ask};
 use holdfast_harness::{

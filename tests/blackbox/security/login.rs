@@ -1,13 +1,6 @@
 //! Attacks on logins: user enumeration, password guessing, extremely long passwords and floods.
 //! Also password hashes imported from etcd.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::{Dial, holds, sample, snapshot};
 use holdfast_harness::{
     AuthServer,

@@ -1,11 +1,6 @@
 //! Concurrent operations: waiting reads, cancelled requests and simultaneous changes, and their
 //! records in the audit log.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::audit::AuditedServer;
 use holdfast_harness::{
     AuthServer,

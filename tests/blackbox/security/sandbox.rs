@@ -3,11 +3,6 @@
 //! The tests preload a probe, `sandbox_probe.c`, into the server. In the server's threads, the
 //! probe tries to read, write and execute the files named in `PROBE_*`, and prints each `errno`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use crate::data::ctl_of;
 use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{

@@ -2,12 +2,6 @@
 //! metrics, responses, snapshots and all files of the data directory. It searches plain text,
 //! base64 and hexadecimal.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD},

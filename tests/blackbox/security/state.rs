@@ -1,11 +1,6 @@
 //! Other findings of etcd's two security audits and its issues: directories readable by others,
 //! extreme values in messages, and inconsistent state after authentication was enabled or disabled.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},

@@ -1,11 +1,5 @@
 //! Certificates that must be rejected on every listener, and certificates that identify users.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_certs::Issued;
 use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::security::{self, Dial, Site, TlsServer, dial};

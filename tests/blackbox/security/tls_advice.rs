@@ -1,10 +1,5 @@
 //! `holdfastctl` says what a person did wrong with TLS, and what to do.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_certs::Issued;
 use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::{

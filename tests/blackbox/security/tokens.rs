@@ -1,10 +1,5 @@
 //! Attacks with tokens: forged, modified, expired, and signed by a retired key.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, message, now, sign_hs256, with},

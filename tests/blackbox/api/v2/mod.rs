@@ -1,11 +1,6 @@
 //! The v2 API (`--enable-v2`). Each v2 node is a v3 key, whose value begins with a line of
 //! metadata. Errors are compared as pairs of the HTTP status and v2's `errorCode`.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod client;
 mod clients;
 mod differential;
