@@ -51,10 +51,6 @@ impl Services {
     /// Starts them. `directory` gets the members' credentials.
     pub(super) async fn start(directory: &Path) -> Result<Self> {
         let (endpoint, bucket) = Bucket::start();
-        bucket
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .has_bulk_delete = true;
         let (_, bucket_port) = endpoint.rsplit_once(':').context("the bucket's port")?;
 
         let key_service_link = ServiceLink::to(free_port());

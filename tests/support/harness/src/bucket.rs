@@ -18,8 +18,6 @@ pub struct Bucket {
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
     /// Whether it refuses uploads without a checksum.
     pub needs_checksums: bool,
-    /// Whether it accepts bulk deletes, without which 0.1.0 deletes nothing.
-    pub has_bulk_delete: bool,
     /// Whether it refuses all changes.
     pub is_read_only: bool,
     /// The number of further downloads that fail with a transient error.
@@ -143,21 +141,10 @@ impl Bucket {
             "PUT" => drop(self.objects.insert(name, body)),
             "POST" if has("uploads") => return xml(200, "<UploadId>1</UploadId>"),
             "POST" if has("uploadid") => return self.complete(name),
-            "POST" if has("delete") && self.has_bulk_delete => return self.delete_all(&body),
             "DELETE" => self.deletions += usize::from(self.objects.remove(&name).is_some()),
             _ => return refusal(501, "NotImplemented"),
         }
         xml(200, "")
-    }
-
-    fn delete_all(&mut self, body: &[u8]) -> Response {
-        let mut results = String::new();
-        for element in str::from_utf8(body).unwrap().split("<Key>").skip(1) {
-            let (name, _) = element.split_once("</Key>").unwrap();
-            self.deletions += usize::from(self.objects.remove(name).is_some());
-            results += &format!("<Deleted><Key>{name}</Key></Deleted>");
-        }
-        xml(200, &results)
     }
 
     /// Completes a multipart upload. All parts but the last must have one size, at least 5 MiB.
