@@ -209,19 +209,8 @@ fn clients_without_a_member_certificate_are_refused() {
     let dir = tempfile::tempdir().expect("directory");
     let others = TestPeers::new(dir.path(), &["two"]).expect("certificates");
     assert!(ask(&strict(&others, "two")).is_err());
-    let mut settings = peers.settings("two");
-    settings.cert_file = settings.cert_file.with_file_name("peer-user.crt");
-    settings.key_file = settings.key_file.with_file_name("peer-user.key");
-    if let Ok(tls) = PeerTls::load(settings) {
-        let security = Security {
-            tls: Some(Arc::new(tls)),
-            plaintext: false,
-            resolver: Resolver::default(),
-            dials_from: None,
-        };
-        assert!(ask(&security).is_err());
-        assert!(one.metrics.refusals("handshake") >= 2);
-    }
+    assert!(ask(&strict(&peers, "user")).is_err());
+    assert!(one.metrics.refusals("handshake") >= 2);
     // Outgoing plaintext connections are refused, too.
     let url = format!("http://{}", one.address);
     let refused = describe(&[url], &strict(&peers, "two"), TIMEOUT);
