@@ -69,7 +69,7 @@ const ARROWS: &[&str] = &[
      proto simulator state storage",
     "harness: certs doubles proto",
     "model: auth state storage",
-    "simulator: auth backup consensus doubles proto replica state storage",
+    "simulator: auth backup consensus doubles model proto replica state storage",
     "tests: certs client config doubles harness kms proto simulator storage",
     "xtask:",
 ];

@@ -10,7 +10,7 @@ use crate::plan::{Micros, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use bytes::Bytes;
-use holdfast_auth::{Caller, Denied, KeyRange, Policy, TokenEpochs};
+use holdfast_auth::{Caller, KeyRange, Policy, TokenEpochs};
 use holdfast_consensus::{Done, Failure};
 
 use holdfast_state::request::{Order, Range, RevisionFilter};
@@ -352,15 +352,12 @@ impl World {
             .revision()
             .clamp(entry.revision, partial.unwrap_or(entry).revision);
         let compacted = entry.compacted;
-        let rights = &oracle.auth_at(applied).auth;
-        let expected = match rights.rights(caller, false) {
+        let who = oracle.auth_at(applied).auth.who(caller, false);
+        let expected = match who.and_then(|who| who.permit_read(&range.keys)) {
             Err(denied) => Err(Refusal::Denied(denied)),
-            Ok(rights) if !rights.allows(holdfast_auth::Verb::Read, &range.keys) => {
-                Err(Refusal::Denied(Denied::NotPermitted))
-            }
-            Ok(_) if range.revision > revision => Err(Refusal::FutureRevision),
-            Ok(_) if range.revision > 0 && range.revision < compacted => Err(Refusal::Compacted),
-            Ok(_) => Ok(oracle.model.range(range, revision)),
+            Ok(()) if range.revision > revision => Err(Refusal::FutureRevision),
+            Ok(()) if range.revision > 0 && range.revision < compacted => Err(Refusal::Compacted),
+            Ok(()) => Ok(oracle.model.read_at(range, revision)),
         };
         oracle.counters.old_reads += u64::from(range.revision > 0);
         if response != expected {

@@ -6,8 +6,8 @@
 //! paused and replaced. Meanwhile, clients write, read, watch, use leases and lose permissions. Each
 //! response is checked at once.
 //!
-//! * `Oracle` has every entry that any member applied. `Model` is a simple etcd that determines the
-//!   expected outcome of each entry.
+//! * `Oracle` has every entry that any member applied. The simple etcd of `holdfast_model`
+//!   determines the expected outcome of each entry.
 //! * The seed determines everything: the same seed, build and number of steps give the same run.
 //!   [`run`] executes one.
 //! * [`fleet`] simulates two clusters that move a tenant.
@@ -22,11 +22,11 @@ mod counters;
 mod damage;
 mod death;
 mod delivery;
+mod expected;
 mod faults;
 pub mod fleet;
 mod log_writes;
 mod members;
-mod model;
 mod neighbours;
 mod network;
 mod node;

@@ -1,11 +1,12 @@
 //! Tenants other than `default`, to check isolation. Each tenant has its own model, which sees only
 //! that tenant's commands. So any effect on another tenant is a mismatch with its model.
 
-use crate::model::{Expected, Model};
+use crate::expected::Expected;
 use crate::node::{Input, TicketOwner};
 use crate::plan::SECOND;
 use crate::world::{Event, World};
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_model::Model;
 use holdfast_state::request::DeleteRange;
 use holdfast_state::{Command, TenantChange, TenantError, TenantLimits, TenantMode, TenantUid};
 use holdfast_storage::TenantId;
@@ -46,7 +47,7 @@ impl Neighbours {
         command: &Command,
     ) -> Expected {
         match self.models.get_mut(&tenant) {
-            Some(model) => model.apply(caller, command),
+            Some(model) => Expected::Outcome(model.apply_by(caller, command)),
             None => Expected::Outcome(Err(TenantError::NotFound.into())),
         }
     }
@@ -68,7 +69,7 @@ impl Neighbours {
                 self.last = self.last.max(TenantId::DEFAULT.0) + 1;
                 self.deleted = Some(false);
                 let tenant = self.newest();
-                self.models.insert(tenant, Model::new(Vec::new()));
+                self.models.insert(tenant, Model::default());
                 Ok(tenant)
             }
             (TenantChange::Purge { id, .. }, deleted) => {

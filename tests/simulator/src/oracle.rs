@@ -5,16 +5,16 @@
 //! clients are checked with the positions of their commands in this log.
 
 use crate::counters::Counters;
-use crate::model::{Expected, Model, ModelAuth};
+use crate::expected::{Expected, Membership};
 use crate::neighbours::Neighbours;
 use crate::plan::Micros;
 use bytes::Bytes;
 use holdfast_auth::Caller;
+use holdfast_model::{AuthModel, Model};
 use holdfast_state::{Command, Dispatched, KvHash, Outcome, Refusal};
 use holdfast_storage::{LogPosition, TenantId};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher};
-use std::sync::Arc;
 
 /// A committed entry, as recorded by the first member that applied it.
 pub(crate) struct CommittedEntry {
@@ -33,7 +33,7 @@ pub(crate) struct CommittedEntry {
 pub(crate) struct AuthVersion {
     pub(crate) index: u64,
     pub(crate) revision: i64,
-    pub(crate) auth: Arc<ModelAuth>,
+    pub(crate) auth: AuthModel,
 }
 
 /// The lifetime of a lease that is guaranteed to clients.
@@ -58,6 +58,7 @@ impl LeaseGuarantee {
 pub(crate) struct Oracle {
     pub(crate) now: Micros,
     pub(crate) model: Model,
+    membership: Membership,
     /// The other tenants.
     pub(crate) neighbours: Neighbours,
     /// Entry `n` is at index `n - 1`. The first one is the bootstrap entry, which no member
@@ -101,7 +102,7 @@ impl Oracle {
             compacted: -1,
             hashes: BTreeMap::new(),
         };
-        let model = Model::new(founders);
+        let model = Model::default();
         Oracle {
             now: 0,
             auth_log: vec![AuthVersion {
@@ -110,6 +111,7 @@ impl Oracle {
                 auth: model.auth.clone(),
             }],
             model,
+            membership: Membership::new(founders),
             neighbours: Neighbours::default(),
             entries: vec![founding],
             positions: HashMap::new(),
@@ -266,14 +268,13 @@ impl Oracle {
         if let (Command::LeaseRevoke { id }, Caller::Server) = (command, caller) {
             self.check_expiry(*id);
         }
-        let auth = self.model.auth.clone();
-        let expected = self.model.apply(caller, command);
+        let expected = self.membership.apply(&mut self.model, caller, command);
         if let Expected::Outcome(Err(Refusal::Denied(_))) = expected {
             self.counters.denied_in_log += 1;
         }
         let done = !matches!(expected, Expected::Outcome(Err(_)));
         match command {
-            Command::Auth(_) if !Arc::ptr_eq(&auth, &self.model.auth) => {
+            Command::Auth(_) if done => {
                 self.counters.auth_changes += 1;
                 self.auth_log.push(AuthVersion {
                     index,

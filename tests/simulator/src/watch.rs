@@ -169,6 +169,13 @@ impl Watch {
             })
     }
 
+    fn is_permitted(&self, point: &AuthVersion) -> bool {
+        point
+            .auth
+            .may_watch(&self.caller, &self.request.keys)
+            .is_ok()
+    }
+
     /// Finds the next row that the watch must receive.
     fn next_expected_row(&mut self, oracle: &Oracle) -> Option<usize> {
         let rows = &oracle.model.rows;
@@ -189,11 +196,9 @@ impl Watch {
         let points = &oracle.auth_log[after..];
         // A permission that was granted after the request and revoked again before the watch was
         // created does not count.
-        let permitted =
-            |point: &AuthVersion| point.auth.may_watch(&self.caller, &self.request.keys);
-        let mut before = permitted(oracle.auth_at(self.requested_at));
+        let mut before = self.is_permitted(oracle.auth_at(self.requested_at));
         points.iter().enumerate().find_map(|(at, point)| {
-            let now = permitted(point);
+            let now = self.is_permitted(point);
             // Only a change from permitted to denied is a revocation.
             if std::mem::replace(&mut before, now) <= now {
                 return None;
@@ -230,10 +235,10 @@ impl Watch {
                 Ok(())
             }
             DeliveryKind::Rejected { reason } => {
-                let denied = oracle.auth_log.iter().any(|point| {
-                    point.index <= applied
-                        && !point.auth.may_watch(&self.caller, &self.request.keys)
-                });
+                let denied = oracle
+                    .auth_log
+                    .iter()
+                    .any(|point| point.index <= applied && !self.is_permitted(point));
                 if !denied || !reason.starts_with("rpc error") {
                     return Err(format!("was rejected: {reason}"));
                 }
@@ -291,10 +296,8 @@ impl Watch {
             self.ended = Some(WatchEnd::Unsure);
             return Ok(());
         }
-        let denies = |point: &AuthVersion| {
-            point.index > self.requested_at
-                && !point.auth.may_watch(&self.caller, &self.request.keys)
-        };
+        let denies =
+            |point: &AuthVersion| point.index > self.requested_at && !self.is_permitted(point);
         if !oracle.auth_log.iter().any(denies) {
             return Err(format!("ended though nobody revoked it: {reason}"));
         }
@@ -336,11 +339,10 @@ impl Watch {
                 ));
             };
             let row = &oracle.model.rows[at];
-            // The value before the transaction. The creation of a key replaces nothing.
-            let created = !row.tombstone && row.create_revision == row.revision.main;
-            let before = oracle.model.before[at]
-                .map(|before| &oracle.model.rows[before as usize])
-                .filter(|before| self.request.previous && !created && !before.tombstone);
+            let before = oracle
+                .model
+                .replaced_by(row)
+                .filter(|_| self.request.previous);
             // The previous value may be missing if it was compacted.
             let plain = encode(row, None);
             if *event != encode(row, before) && !(*event == plain && main <= compacted) {

@@ -110,7 +110,7 @@ impl World {
                 self.send_command(at, &Command::Compact { revision });
             }
             99 if self.plan.alarms && (is_root || !self.plan.auth) => {
-                let raised = self.oracle().model.alarms().next().copied();
+                let raised = self.oracle().model.alarms.first().copied();
                 let command = match raised {
                     Some(alarm) => Command::ClearAlarm(alarm),
                     None => Command::RaiseAlarm(Alarm {
@@ -196,7 +196,7 @@ impl World {
             let oracle = self.oracle();
             oracle
                 .model
-                .get(&slot)
+                .get(&slot, oracle.model.revision)
                 .map(|row| (row.revision.main, row.value.clone(), row.version))
         };
         let (modified, value, version) = known.unwrap_or_default();

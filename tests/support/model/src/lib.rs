@@ -345,14 +345,20 @@ impl Model {
     }
 
     fn read(&self, range: &Range) -> RangeResponse {
+        self.read_at(range, self.revision)
+    }
+
+    /// The response of a member that has only reached the revision `current`. The revision of the
+    /// request is not checked.
+    pub fn read_at(&self, range: &Range, current: i64) -> RangeResponse {
         let at = if range.revision > 0 {
             range.revision
         } else {
-            self.revision
+            current
         };
         let all = self.select(&range.keys, at);
         let mut response = RangeResponse {
-            revision: self.revision,
+            revision: current,
             count: all.len() as u64,
             ..RangeResponse::default()
         };
