@@ -68,6 +68,7 @@ impl Log {
             principal,
             auth: AuthMethod::None,
             source: None,
+            is_platform_call: false,
         };
         let plan = self.auditor.plan(&subject, rpc);
         let keys = plan.keys([KeySpan::Point(key)]);

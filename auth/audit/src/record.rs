@@ -24,6 +24,9 @@ pub struct Subject<'a> {
     pub certificate: Option<&'a str>,
     /// Remote address; none for unix sockets.
     pub source: Option<SocketAddr>,
+    /// Whether the RPC is only for administrators of the platform. Such records have their own
+    /// share of the protected space.
+    pub is_platform_call: bool,
 }
 
 /// How a caller was authenticated.

@@ -27,11 +27,13 @@ impl ProtectedClass {
 }
 
 /// The tenant that a record is charged to. Its unauthenticated clients have an account of their
-/// own, because any client could otherwise use up the share of the tenant's users.
+/// own, because any client could otherwise use up the share of the tenant's users. So has the
+/// administration of the platform, which concerns other tenants, but is done in `default`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Account {
     tenant_id: Option<u32>,
     is_authenticated: bool,
+    is_platform_call: bool,
 }
 
 impl Account {
@@ -39,11 +41,12 @@ impl Account {
         Self {
             tenant_id: subject.tenant_id,
             is_authenticated: subject.principal.is_some(),
+            is_platform_call: subject.is_platform_call,
         }
     }
 }
 
-/// The bytes that each account has used of one capacity. There are at most two accounts for each
+/// The bytes that each account has used of one capacity. There are at most four accounts for each
 /// tenant.
 #[derive(Debug, Default)]
 pub(crate) struct FairShares {
@@ -79,6 +82,7 @@ mod tests {
             let account = Account {
                 tenant_id: Some(tenant),
                 is_authenticated,
+                is_platform_call: false,
             };
             let admit = |_: &u32| shares.admit(account, 1 << 10, CAPACITY);
             (0..count).take_while(admit).count()

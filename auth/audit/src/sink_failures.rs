@@ -122,6 +122,7 @@ fn plan(auditor: &Auditor) -> Plan {
         principal: Some("alice"),
         auth: AuthMethod::Token,
         source: None,
+        is_platform_call: false,
     };
     auditor.plan(&subject, "KV/Put")
 }
@@ -386,6 +387,7 @@ fn a_hanging_pipe_refuses_strict_requests_and_blocks_no_writer() {
         principal: None,
         auth: AuthMethod::None,
         source: None,
+        is_platform_call: false,
     };
     let plan = Plan::new(&strict, b"", &subject, "KV/Put");
 
@@ -624,6 +626,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             principal: Some(principal),
             auth: AuthMethod::Token,
             source: None,
+            is_platform_call: false,
         };
         Plan::new(&Rules::parse(rules).unwrap(), b"", &subject, "A/B")
     };

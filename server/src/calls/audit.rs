@@ -1,9 +1,10 @@
 //! Audit records of the calls on a connection.
 
+use super::call::policy_of;
 use super::connection::Connection;
 use holdfast_api::grpc::status::is_denial;
 use holdfast_audit::{AuthMethod, End, Outcome, Subject};
-use holdfast_auth::KeyRange;
+use holdfast_auth::{KeyRange, Policy};
 use holdfast_login::{AuthenticatedBy, Identified};
 use holdfast_node::audit::{AuditEntry, AuditPlanCache, short_name};
 use holdfast_node::raft::worker::Worker;
@@ -80,6 +81,7 @@ impl<'a> CallAudit<'a> {
                 .as_ref()
                 .map(|it| &*it.serial_hex),
             source: self.connection.client_address,
+            is_platform_call: policy_of(rpc) == Some(Policy::PlatformAdmin),
         };
         let plan = auditor.plan(&subject, &short_name(rpc));
         audit_plans.by_rpc.push((rpc, plan.clone()));

@@ -2,12 +2,13 @@
 
 use super::{create, metrics::records};
 use holdfast_harness::{
-    PATIENCE, denied, eventually,
+    PATIENCE, denied, eventually, fails,
     security::{AuditFile, Site},
     wire::{IntoOp, always, get, put},
 };
 use holdfast_proto::admin::TenantAuditRequest;
 use std::fs;
+use tonic::Code;
 
 const RULES: &str = "rules: [{rpc: KV/Put, level: keys, delivery: strict}, {level: keys}]";
 
@@ -98,4 +99,32 @@ async fn equal_records_are_folded_and_counted() {
         .await;
         assert!(lines < 50, "{lines} lines of class {class}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_of_default_cannot_use_up_the_share_of_the_platform() {
+    const PASSWORD: &str = "a password that is long enough";
+    let site = Site::new();
+    let file = AuditFile(site.path("audit.log"));
+    let server = site.strict(&[&file.flag(), "--audit-file-max-bytes=1048576"]);
+    let root = server.root().await;
+    root.user_add("mallory", PASSWORD).await.unwrap();
+    let nobody = server.raw(&site.nobody()).await;
+    let mallory = nobody.login("mallory", PASSWORD).await.unwrap();
+    let retained = AuditFile(site.path("audit.log.retained/administration.log"));
+    let has_line = |field: &str, value: &str| retained.lines().iter().any(|it| it[field] == value);
+    // Any user may change its own password. These changes fail at once, because it is too short.
+    for _ in 0..1_000 {
+        fails(
+            mallory.change_password("mallory", "x").await,
+            Code::InvalidArgument,
+        );
+    }
+    create(&root, "victim").await;
+    let is_retained = async || has_line("rpc", "Tenants/TenantCreate").then_some(());
+    eventually(PATIENCE, "the copy of the platform's record", is_retained).await;
+    assert!(
+        has_line("type", "lost"),
+        "the share of default is not used up"
+    );
 }

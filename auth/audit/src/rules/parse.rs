@@ -312,6 +312,7 @@ mod tests {
                 principal,
                 auth: AuthMethod::None,
                 source: None,
+                is_platform_call: false,
             };
             let (found, _) = rules.candidates(&subject, rpc);
             found.iter().map(|candidate| candidate.level).collect()

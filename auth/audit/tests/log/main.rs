@@ -149,6 +149,7 @@ pub(crate) fn alice() -> Subject<'static> {
         principal: Some("alice"),
         auth: AuthMethod::Certificate,
         source: Some(([127, 0, 0, 1], 4711).into()),
+        is_platform_call: false,
     }
 }
 

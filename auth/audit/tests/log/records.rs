@@ -63,6 +63,7 @@ fn hostile_names_and_keys_cannot_break_a_line() {
             principal: Some(hostile),
             auth: AuthMethod::None,
             source: None,
+            is_platform_call: false,
         };
         let plan = auditor.plan(&subject, hostile);
         let keys = plan.keys([KeySpan::Point(hostile.as_bytes()), KeySpan::From(b"\xff\n")]);

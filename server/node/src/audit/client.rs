@@ -29,6 +29,7 @@ pub fn record_refused_client(
         auth: AuthMethod::None,
         certificate: Some(&certificate.serial_hex),
         source,
+        is_platform_call: false,
     };
     let uri = certificate.uri_sans.first();
     let name = uri.or(certificate.common_name.as_ref());

@@ -123,6 +123,7 @@ impl PeerAudit {
             },
             certificate: None,
             source,
+            is_platform_call: false,
         };
         let log = (&self.auditor, &self.writer);
         event::record(log, &subject, rpc, object, outcome);
