@@ -15,7 +15,7 @@ pub(crate) fn values(settings: &Settings, notices: &[String]) -> String {
         .map(|key| {
             (
                 key.row().name,
-                one_line(settings.text(*key)),
+                one_line(&without_credentials(settings.text(*key))),
                 one_line(&settings.origin(*key).to_string()),
             )
         })
@@ -42,6 +42,17 @@ pub(crate) fn values(settings: &Settings, notices: &[String]) -> String {
     text
 }
 
+/// Hides the user and the password of each URL in a list, because the output goes into bug reports.
+fn without_credentials(list: &str) -> String {
+    let hide = |item: &str| match (item.split_once("://"), item.rsplit_once('@')) {
+        (Some((scheme, rest)), Some((_, host))) if rest.contains('@') => {
+            format!("{scheme}://(not shown)@{host}")
+        }
+        _ => item.to_owned(),
+    };
+    Vec::from_iter(list.split(',').map(hide)).join(",")
+}
+
 /// Escapes control characters, so that a value cannot inject further lines.
 fn one_line(text: &str) -> String {
     if text.is_empty() {
@@ -56,4 +67,17 @@ fn one_line(text: &str) -> String {
             }
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_and_the_password_of_a_url_are_not_printed() {
+        assert_eq!(
+            without_credentials("s3://id:se/cr@t@bucket/path,m=https://host:1,a@b"),
+            "s3://(not shown)@bucket/path,m=https://host:1,a@b"
+        );
+    }
 }
