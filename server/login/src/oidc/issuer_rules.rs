@@ -139,13 +139,10 @@ impl<'a> IssuerRules<'a> {
     /// # Errors
     /// [`IssuerError`]
     pub fn check(&self, issuer: &Issuer) -> Result<(), IssuerError> {
-        match (&issuer.keys, discovery_url(&self.config.oidc, &issuer.url)) {
-            // No member contacts this issuer, so it may have any origin.
-            (Some(keys), Ok(_) | Err(FetchError::Forbidden(_))) => {
-                jwks::parse(keys.text().as_bytes())?;
-            }
-            (_, Err(error)) => return Err(error.into()),
-            (None, Ok(_)) => {}
+        match &issuer.keys {
+            // No member contacts this issuer, so its `iss` may be any text.
+            Some(keys) => drop(jwks::parse(keys.text().as_bytes())?),
+            None => drop(discovery_url(&self.config.oidc, &issuer.url)?),
         }
         match is_foreign(&issuer.audience, self.uid, self.tenants) {
             true => Err(IssuerError::ForeignAudience),

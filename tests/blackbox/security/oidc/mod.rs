@@ -312,7 +312,7 @@ async fn issuers_and_built_in_roles_survive_every_kind_of_restore() {
     let mut spec = trusting("company", &url);
     spec.issuers[0].subjects = vec![binding("alice", "holdfast:auditor")];
     spec.issuers
-        .extend(trusting("pods", "https://kubernetes.default.svc").issuers);
+        .extend(trusting("pods", "kubernetes/serviceaccount").issuers);
     spec.issuers[1].keys = provider.keys().to_string();
     spec.users = vec![user("job", &["holdfast:backup"])];
     let root = client_of(&server, &acme, "root").await;
