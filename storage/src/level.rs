@@ -69,7 +69,7 @@ pub enum LevelError {
     OldBackup,
     /// The issuers that were last changed at [`FIRST_LEVEL`], and their tenants.
     #[error(
-        "this program supports only issuers that require the tenant's UID, and these do not: {0}. Serve their tenants with Holdfast 0.2.0 first, set `require-uid: true` for each issuer in its access file, and run `holdfastctl access apply`"
+        "this program supports only issuers that require the tenant's UID, and these do not: {0}. Serve their tenants with Holdfast 0.2.0 first, set `require-uid: true` for each issuer in its access file, and run `holdfastctl access apply`. A member that was down meanwhile must catch up with 0.2.0"
     )]
     OldIssuers(String),
 }
@@ -90,7 +90,8 @@ impl LevelError {
     ///
     /// # Errors
     /// [`LevelError::OldIssuers`], unless there are none.
-    pub fn check_issuers(mut old: impl Iterator<Item = String>) -> Result<(), LevelError> {
+    pub fn check_issuers(old: impl IntoIterator<Item = String>) -> Result<(), LevelError> {
+        let mut old = old.into_iter();
         let named = Vec::from_iter(old.by_ref().take(NAMED_ISSUERS_MAX)).join(", ");
         match old.count() {
             0 if named.is_empty() => Ok(()),

@@ -66,6 +66,9 @@ const QUEUE_BYTES: usize = 64 << 20;
 /// client the switch to another thread.
 const INLINE_COMMANDS: usize = 16;
 
+/// How long shutdown waits for the last audit records.
+pub(crate) const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Long-term share of CPU time for password hashing: about ten logins per second on two cores,
 /// after a burst of about 250.
 const HASHING_SHARE: f64 = 0.06;
@@ -279,10 +282,12 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<RestoredMember, B
         machine.map(|machine| (machine, opened))
     };
     // If the store is damaged but repairable, move it aside, and start with an empty one.
-    let (machine, opened) = store.and_then(load).or_else(|error| {
+    let loaded = store.and_then(load).or_else(|error| {
         directory.set_aside_if_repairable(config, &log, is_alone, error)?;
         load(directory.open_store(config, &identity, &log, is_alone)?)
-    })?;
+    });
+    // Without a record of the stop, a search in the audit log would report a crash.
+    let (machine, opened) = loaded.inspect_err(|_| audit.0.stop(AUDIT_STOP_TIMEOUT))?;
     // A state without members belongs to a member that joins, or that has lost its store. It needs
     // addresses to get a snapshot: the members that it knew before, or its contacts.
     let is_empty = machine.tenants().members().is_empty();

@@ -59,10 +59,13 @@ impl LockedDirectory {
             store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
-        machine
-            .tenants()
-            .check_issuers()
-            .map_err(RestoreError::Level)?;
+        // Later entries may change an issuer. The member checks again when it has caught up.
+        if opened.applied.index >= log.last_index() {
+            machine
+                .tenants()
+                .check_issuers()
+                .map_err(RestoreError::Level)?;
+        }
         machine.quarantine_by_name(config.quarantine_tenants.clone());
         self.check_store_fits_log(config, log, &machine, opened)?;
         if opened.applied == RESTORED_POSITION && log.last_index() == 0 {

@@ -154,9 +154,6 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     Ok(Some(quick_start))
 }
 
-/// How long shutdown waits for the last audit records.
-const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
-
 /// How long a removed member keeps running, so that the client that removed it gets a response.
 const EXIT_DELAY_AFTER_REMOVAL: Duration = Duration::from_secs(2);
 
@@ -250,7 +247,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     runtime.shutdown_background();
     node.cluster.net.stop();
     let outcome = core_threads.stop(&node, outcome);
-    node.security.auditor.stop(AUDIT_STOP_TIMEOUT);
+    node.security.auditor.stop(boot::AUDIT_STOP_TIMEOUT);
     node.security.logins.stop();
     tracing::info!("stopped");
     outcome

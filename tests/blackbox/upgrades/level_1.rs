@@ -17,7 +17,6 @@ use holdfast_harness::{
     security::{Site, provider::Provider},
     wire::{get, put},
 };
-use std::fs;
 
 const LEVEL_1: &str = "has format level 1";
 const OLD_ISSUER: &str = r#"issuer "corp" of tenant "default""#;
@@ -75,7 +74,7 @@ async fn a_directory_snapshot_and_cluster_of_level_1_are_refused_until_the_final
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite upgrade"]
-async fn an_issuer_of_level_1_is_refused_until_it_requires_the_uid_and_its_log_is_replayed() {
+async fn an_issuer_of_level_1_is_refused_until_it_requires_the_uid() {
     holdfast_only!();
     let (provider, site) = (Provider::start().await, Site::new());
     let options = old_options(&site).missing(1);
@@ -98,19 +97,21 @@ async fn an_issuer_of_level_1_is_refused_until_it_requires_the_uid_and_its_log_i
     let command = save(&cluster, &site, "old-issuer.db");
     let mut restored = Cluster::start(1, old_options(&site));
     assert_fails(restore(New, &command, &mut restored), OLD_ISSUER);
+    assert_fails(
+        New.run(&command.replacen("restore", "verify", 1)),
+        OLD_ISSUER,
+    );
     cluster.terminate(0);
     assert_start_is_refused(&mut cluster, 0, OLD_ISSUER);
 
     cluster.restart(0);
     spec.issuers[0].require_uid = Some(true);
     cluster.admin(0).access_apply(merging(spec)).await.unwrap();
-    cluster.terminate(0);
-    // Without its store, the member applies the whole log, which begins at level 1.
-    fs::remove_dir_all(cluster.member(0).data_dir().join("store")).unwrap();
+    // After a kill, the store still has the old issuer, and only the log has the change.
     New.roll_out(&mut cluster, &[0]);
-    let admin = cluster.admin(0);
-    assert_eq!(admin.range(get("key")).await.unwrap().count, 1);
+    // This build has applied the entries of level 1 on m2, and the previous release on the others.
     let export = |index| ctl(&cluster, &[index], "access export").unwrap();
-    assert_eq!(export(0), export(1));
+    assert_eq!([export(0), export(1)], [export(2), export(2)]);
+    assert_eq!(cluster.admin(0).range(get("key")).await.unwrap().count, 1);
     cluster.same_hash().await;
 }

@@ -307,7 +307,7 @@ pub fn to_wire(spec: &AccessSpec) -> pb::AccessSpec {
         subjects: bindings(&issuer.subjects),
         groups: bindings(&issuer.groups),
         keys: issuer.keys_text().to_owned(),
-        require_uid: None,
+        require_uid: (!issuer.requires_uid).then_some(false),
     });
     pb::AccessSpec {
         roles: roles.collect(),

@@ -22,9 +22,9 @@ use holdfast_backup::file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, SnapshotSummary, with_progress,
 };
 use holdfast_config::offline::{RestoreArgs, RevisionBump, SnapshotAction, SnapshotArgs};
-use holdfast_state::{MovePhase, Registry, ServingState, TenantRecord};
+use holdfast_state::{MovePhase, Registry, ServingState, TenantRecord, issuers_without_uid};
 use holdfast_storage::TenantId;
-use holdfast_storage::level::first_release;
+use holdfast_storage::level::{LevelError, first_release};
 use platform::TenantFlags;
 use restore::{RestoredCluster, RowSender};
 use restore_time::RestoreTime;
@@ -67,6 +67,12 @@ fn verify(args: &SnapshotArgs) -> Result<String, CommandError> {
     let (tenants, backup) = (TenantFlags::new(args)?, open(args)?);
     let read = |progress: &Progress| tenants.read(&backup, progress, |_, _| Ok(()));
     let others = with_progress("decrypting", read).map_err(|error| failed_at(&args.file, error))?;
+    let named = others.names.iter().zip(&others.tenants);
+    let all = named.map(|(name, tenant)| (name.as_str(), &tenant.contents));
+    let old = [("default", &backup.contents)].into_iter().chain(all);
+    LevelError::check_issuers(
+        old.flat_map(|(name, it)| issuers_without_uid(name, &it.records.auth)),
+    )?;
     Ok(description(&args.file, &backup.contents) + &notes(&backup.contents) + &others.report)
 }
 

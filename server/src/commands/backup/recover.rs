@@ -13,10 +13,11 @@ use holdfast_backup::file::{Contents, Progress, with_progress};
 use holdfast_config::offline::{ArchiveArgs, ArchiveRestoreArgs, RestorePoint};
 use holdfast_config::{Config, Profile};
 use holdfast_state::{
-    Registry, ServingState, TenantMode, TenantRecord, TenantUid, Timeline, registry_record_tenant,
-    renumbered_key,
+    Registry, ServingState, TenantMode, TenantRecord, TenantUid, Timeline, issuers_without_uid,
+    registry_record_tenant, renumbered_key,
 };
 use holdfast_storage::TenantId;
+use holdfast_storage::level::{LevelError, OLDEST_LEVEL};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -409,10 +410,18 @@ async fn verify(
     downloads: &Downloads,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
-    let mut level = holdfast_storage::level::OLDEST_LEVEL;
-    let note =
-        |_, _, recovered: Recovered| level = level.max(recovered.backup.contents.origin.level);
+    let mut level = OLDEST_LEVEL;
+    let mut old_issuers = Vec::new();
+    let note = |_, uid, recovered: Recovered| {
+        let contents = &recovered.backup.contents;
+        level = level.max(contents.origin.level);
+        old_issuers.extend(issuers_without_uid(
+            recovery.name_of(uid),
+            &contents.records.auth,
+        ));
+    };
     let (_, mut summary_text) = recover_each(selection, &recovery, note).await?;
+    LevelError::check_issuers(old_issuers)?;
     summary_text += &format!("Format level {}\n", super::level_text(level));
     recovery
         .last_restore()

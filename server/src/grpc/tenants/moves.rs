@@ -15,9 +15,10 @@ use holdfast_replica::moves::{
 };
 use holdfast_state::{
     Command, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, Tenant, TenantChange,
-    TenantError, TenantRecord, TenantUid,
+    TenantError, TenantRecord, TenantUid, issuers_without_uid,
 };
 use holdfast_storage::TenantId;
+use holdfast_storage::level::LevelError;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -167,6 +168,13 @@ impl TenantsService<'_> {
         record: &TenantRecord,
         last: &Move,
     ) -> Result<pb::TenantMoveResponse, Status> {
+        // With such an issuer, no member would start again.
+        let (id, _) = self.record_named(&record.name)?;
+        if let Some(tenant) = self.state.tenants.get(id) {
+            let old = issuers_without_uid(&record.name, &tenant.auth_copy());
+            LevelError::check_issuers(old)
+                .map_err(|it| Status::failed_precondition(format!("etcdserver: {it}")))?;
+        }
         let target_state = self.query_target(record.uid, last).await;
         let (step, is_forced) = forced_step(last, target_state.as_ref()).map_err(status)?;
         let mut response = self.commit_step(call, record.uid, last.id, step).await?;

@@ -95,7 +95,7 @@ impl Export {
         stored.retain(|(key, _)| CopyPath::Move.carries(key));
         let (records, _) = Validator(CopyPath::Move).stored_records(self.tenant.id, &stored)?;
         let old = issuers_without_uid(&self.tenant.name(), &records.auth);
-        Ok(LevelError::check_issuers(old.into_iter())?)
+        Ok(LevelError::check_issuers(old)?)
     }
 
     fn records(&self) -> Result<Vec<(Bytes, Bytes)>, Refusal> {
