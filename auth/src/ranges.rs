@@ -241,11 +241,6 @@ impl Grants {
             None => Some(Bound::Unbounded),
         }
     }
-
-    /// Whether these are the grants of the role `root`.
-    pub fn is_root(&self) -> bool {
-        self.root
-    }
 }
 
 #[cfg(test)]

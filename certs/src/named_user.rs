@@ -36,17 +36,6 @@ pub enum NameSource {
     CommonName,
 }
 
-impl NameSource {
-    /// A short fixed word for audit records.
-    #[must_use]
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Uri => "uri",
-            Self::CommonName => "common_name",
-        }
-    }
-}
-
 /// Why a valid certificate identifies no user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -169,11 +169,6 @@ impl ServerTls {
         })
     }
 
-    /// The configuration for the next connection.
-    pub fn current(&self) -> Arc<ServerConfig> {
-        self.loaded.load().config.clone()
-    }
-
     /// The state in use: warnings, generation, ends of validity.
     pub fn report(&self) -> TlsLoadReport {
         self.loaded.load().report.clone()
@@ -182,11 +177,6 @@ impl ServerTls {
     /// The number of the load in use; see [`TlsLoadReport::generation`].
     pub fn generation(&self) -> u64 {
         self.loaded.load().report.generation
-    }
-
-    /// Whether client certificates are required.
-    pub fn requires_client_certificate(&self) -> bool {
-        self.loaded.load().clients.is_some()
     }
 
     pub(crate) fn loaded(&self) -> Arc<LoadedTls> {

@@ -39,14 +39,6 @@ impl<'a> KeySpan<'a> {
         }
     }
 
-    /// From `start` on.
-    pub const fn from(start: &'a [u8]) -> KeySpan<'a> {
-        KeySpan {
-            start: Bound::Included(start),
-            end: Bound::Unbounded,
-        }
-    }
-
     /// The ranks of the span's keys in a tree.
     pub(super) fn ranks(&self, root: &Subtree) -> Ranks<usize> {
         let start = match self.start {
@@ -166,11 +158,6 @@ impl Snapshot {
         self.compacted
     }
 
-    /// See [`View::get`].
-    pub fn get(&self, key: &[u8]) -> Option<Version> {
-        self.view().get(key)
-    }
-
     /// See [`View::get_at`].
     pub fn get_at(&self, key: &[u8], at: i64) -> Option<Version> {
         self.view().get_at(key, at)
@@ -184,10 +171,5 @@ impl Snapshot {
     /// See [`View::count_at`].
     pub fn count_at(&self, span: KeySpan<'_>, at: i64) -> u64 {
         self.view().count_at(span, at)
-    }
-
-    /// See [`View::history_at_compaction`].
-    pub fn history_at_compaction(&self, rev: i64) -> Generations<'_> {
-        self.view().history_at_compaction(rev)
     }
 }

@@ -61,11 +61,6 @@ impl Installer {
         }
     }
 
-    /// The description of the snapshot: `None` until its header was read.
-    pub fn info(&self) -> Option<&SnapshotInfo> {
-        self.decoder.info()
-    }
-
     /// Accepts the next piece.
     ///
     /// # Errors

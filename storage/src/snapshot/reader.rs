@@ -4,7 +4,7 @@ use super::{BLOCK_PAYLOAD_BYTES, MAGIC, TAG_END, TAG_META, TAG_ROW, VERSION};
 use crate::{
     RecordKind,
     backend::{ReadError, RowScan, StoreView, encode_record},
-    types::{LogPosition, Revision, TenantId},
+    types::{Revision, TenantId},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_runtime::threads::CpuYielder;
@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 /// The stream of one [`StoreView`]: an iterator of chunks of at most 256 KiB. It holds one chunk in
 /// memory (more only for a row that is larger). Ends after the first error.
 pub struct SnapshotReader {
-    position: LogPosition,
     view: StoreView,
     tenants: std::vec::IntoIter<TenantId>,
     current: Option<(TenantId, RowScan)>,
@@ -82,7 +81,6 @@ impl SnapshotReader {
             pending.put_u32(tenant.0);
         }
         SnapshotReader {
-            position,
             view,
             tenants: tenants.into_iter(),
             current: None,
@@ -95,11 +93,6 @@ impl SnapshotReader {
             row_count: 0,
             yielder: CpuYielder::default(),
         }
-    }
-
-    /// The position that the snapshot is of.
-    pub fn position(&self) -> LogPosition {
-        self.position
     }
 
     /// Appends the next record; returns false at the end.

@@ -137,11 +137,6 @@ impl TenantLeases {
         self.lock().confirm_cleared(id, renewed_at);
     }
 
-    /// Whether this member is the leader, which counts the time of leases.
-    pub fn is_primary(&self) -> bool {
-        self.lock().is_primary()
-    }
-
     /// On the leader, restarts the countdown of all leases. Called after a period in which clients
     /// could not renew them.
     pub(crate) fn restart(&self, now: Millis) {
