@@ -9,6 +9,7 @@
 mod admission;
 mod applier;
 mod checkpointer;
+mod copies;
 mod leases;
 mod member_changes;
 pub mod moves;
@@ -19,6 +20,7 @@ mod replica;
 pub use admission::{LogAdmission, NoteForwarded, security_change};
 pub use applier::{Applier, Observer, to_raft_members};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
+pub use copies::{HashComparison, MemberHash};
 pub use leases::{LeaseExpiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};
 pub use prune::{PRUNE_BATCH_BYTES, Pruned, prune};

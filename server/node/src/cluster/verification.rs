@@ -5,10 +5,11 @@
 //! batch of tenants, the leader proposes `Command::Verify`. A member that applies it takes a view
 //! of its store, so all members hash the state at the same log index.
 
-use super::corruption::{CONNECT_TIMEOUT, HashComparison, MemberHash};
+use super::corruption::CONNECT_TIMEOUT;
 use crate::Node;
 use holdfast_config::Feature;
 use holdfast_peer::VerifiedTenants;
+use holdfast_replica::{HashComparison, MemberHash};
 use holdfast_state::{Alarm, AlarmKind, Command, Tenant};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
