@@ -98,8 +98,8 @@ impl<O: Observer> Applier<O> {
     pub fn finish_repair(
         &mut self,
         repair: &Repair,
-        state: RepairedState,
-    ) -> Result<RepairedState, RepairError> {
+        state: &RepairedState,
+    ) -> Result<(), RepairError> {
         self.machine
             .finish_repair(repair, state, self.observer.now(), self.lease_extension)
     }

@@ -85,11 +85,19 @@ impl Snapshot {
         }
     }
 
-    /// The state records whose key begins with `prefix`.
-    pub(super) fn meta(&self, prefix: &[u8]) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
+    /// The state records whose key begins with `prefix`, and that `is_kept` accepts.
+    pub(super) fn meta(
+        &self,
+        prefix: &[u8],
+        is_kept: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
+    ) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
         match self {
-            Snapshot::Files(contents, _) => contents.meta(prefix),
-            Snapshot::External(contents) => Ok(contents.meta(prefix)),
+            Snapshot::Files(contents, _) => contents.meta(prefix, is_kept),
+            Snapshot::External(contents) => {
+                let mut found = contents.meta(prefix);
+                found.retain(|key, value| is_kept(key, value));
+                Ok(found)
+            }
         }
     }
 

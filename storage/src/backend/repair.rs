@@ -115,8 +115,8 @@ impl Store {
         generation: u64,
         is_kept: impl Fn(&Bytes) -> bool,
     ) -> Result<(), RepairError> {
-        let old = self.view().records_of(tenant)?.into_iter();
-        let mut records: BTreeMap<_, _> = old.map(|(key, _)| (key, None)).collect();
+        let old = self.view().record_keys_of(tenant)?.into_iter();
+        let mut records: BTreeMap<_, _> = old.map(|key| (key, None)).collect();
         let new = copy.view().records_of(tenant)?.into_iter();
         records.extend(new.map(|(key, value)| (key, Some(value))));
         records.retain(|key, _| !is_kept(key));

@@ -16,7 +16,7 @@ use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use holdfast_runtime::threads::CpuYielder;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     iter::Peekable,
     ops::Bound::{Included, Unbounded},
     sync::Arc,
@@ -253,17 +253,48 @@ impl StoreView {
     /// # Errors
     /// [`ReadError::Io`] if the store cannot be read.
     pub fn meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
-        let mut found = self.snapshot.meta(prefix)?;
+        self.meta_where(prefix, &mut |_, _| true)
+    }
+
+    /// Like [`StoreView::meta`], but keeps only the records whose key and value `is_kept` accepts.
+    /// It sees each record once, in any order. The other records take no memory.
+    ///
+    /// # Errors
+    /// As [`StoreView::meta`].
+    pub fn meta_where(
+        &self,
+        prefix: &[u8],
+        is_kept: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
+    ) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        let mut staged = BTreeMap::new();
         for chunk in &self.chunks {
             let from_prefix = chunk.meta.range::<[u8], _>((Included(prefix), Unbounded));
-            for (key, value) in from_prefix.take_while(|(key, _)| key.starts_with(prefix)) {
-                match value {
-                    Some(value) => found.insert(key.clone(), value.clone()),
-                    None => found.remove(key),
-                };
+            staged.extend(from_prefix.take_while(|(key, _)| key.starts_with(prefix)));
+        }
+        let mut found = self.snapshot.meta(prefix, &mut |key, value| {
+            !staged.contains_key(key) && is_kept(key, value)
+        })?;
+        for (key, value) in staged {
+            if let Some(value) = value.as_ref().filter(|value| is_kept(key, value)) {
+                found.insert(key.clone(), value.clone());
             }
         }
         Ok(found.into_iter().collect())
+    }
+
+    /// All state records, except for the queued commands of `tenants`. The commands that wait for a
+    /// repair need not fit into memory.
+    ///
+    /// # Errors
+    /// As [`StoreView::meta`].
+    pub fn meta_without_commands_of(
+        &self,
+        tenants: &BTreeSet<TenantId>,
+    ) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+        self.meta_where(&[], &mut |key, _| match RecordKind::of_key(key) {
+            Some((RecordKind::Queued, tenant)) => !tenants.contains(&tenant),
+            _ => true,
+        })
     }
 
     /// All state records of a tenant, in key order.
@@ -277,6 +308,31 @@ impl StoreView {
         }
         records.sort_by_key(|(key, _)| key[0]);
         Ok(records)
+    }
+
+    /// The keys of [`StoreView::records_of`], in any order.
+    ///
+    /// # Errors
+    /// As [`StoreView::meta`].
+    pub fn record_keys_of(&self, tenant: TenantId) -> Result<Vec<Bytes>, ReadError> {
+        let mut keys = Vec::new();
+        for kind in RecordKind::ALL {
+            self.meta_where(&kind.prefix(tenant), &mut |key, _| {
+                keys.push(key.clone());
+                false
+            })?;
+        }
+        Ok(keys)
+    }
+
+    /// The tenants that have a record of a quarantine.
+    ///
+    /// # Errors
+    /// As [`StoreView::meta`].
+    pub fn quarantined_tenants(&self) -> Result<BTreeSet<TenantId>, ReadError> {
+        let records = self.meta(&[RecordKind::Quarantine as u8])?;
+        let tenant_of = |(key, _): &(Bytes, Bytes)| Some(RecordKind::of_key(key)?.1);
+        Ok(records.iter().filter_map(tenant_of).collect())
     }
 
     /// Whether a tenant has a record of a quarantine, or known damage. Its rows may then be wrong

@@ -8,7 +8,6 @@ use crate::{
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_runtime::threads::CpuYielder;
-use std::collections::BTreeSet;
 
 /// The stream of one [`StoreView`]: an iterator of chunks of at most 256 KiB. It holds one chunk in
 /// memory (more only for a row that is larger). Ends after the first error.
@@ -34,16 +33,14 @@ impl SnapshotReader {
     /// # Errors
     /// [`ReadError`] if the tenants or state records cannot be read.
     pub fn new(view: StoreView, cluster_id: u64) -> Result<SnapshotReader, ReadError> {
-        let (mut tenants, mut meta) = (view.tenants()?, view.meta(&[])?);
-        let mut omitted = BTreeSet::new();
+        let omitted = view.quarantined_tenants()?;
+        let (mut tenants, mut meta) = (view.tenants()?, view.meta_without_commands_of(&omitted)?);
+        tenants.retain(|tenant| !omitted.contains(&tenant.owner()));
         for (key, value) in &mut meta {
-            if let Some((RecordKind::Quarantine, tenant)) = RecordKind::of_key(key) {
+            if let Some((RecordKind::Quarantine, _)) = RecordKind::of_key(key) {
                 value.clear();
-                omitted.insert(tenant);
             }
         }
-        tenants.retain(|tenant| !omitted.contains(&tenant.owner()));
-        meta.retain(|(key, _)| !matches!(RecordKind::of_key(key), Some((RecordKind::Queued, id)) if omitted.contains(&id)));
         Ok(SnapshotReader::begin(view, cluster_id, tenants, meta))
     }
 

@@ -55,8 +55,8 @@ pub use leases::reservation::LeaseReservation;
 pub use leases::rules::LeaseUse;
 pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
-    Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX, IncomingState,
-    InstallFault, Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
+    Applied, ApplyError, Backlogs, Dispatched, INLINE_COST_MAX, IncomingState, InstallFault,
+    Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
     applying_tenant, check_auth_counts, check_stored_level, reset_to_new_cluster,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};
@@ -90,6 +90,7 @@ pub use tenant_state::admission::KeyReservation;
 pub use tenant_state::alarms::Alarms;
 pub use tenant_state::index::{IndexPin, TenantIndex};
 pub use tenant_state::key_bytes::KeyBytesReservation;
+pub use tenant_state::lag::CommandPosition;
 pub use tenant_state::lag::Lag;
 pub use tenant_state::quarantine::{Quarantine, QuarantineCause, QuarantineReport};
 pub use tenant_state::quota::{

@@ -45,6 +45,14 @@ fn write_then_read() -> Command {
     })
 }
 
+fn large_put() -> Command {
+    let mut command = put("large", 0);
+    if let Command::Put(put) = &mut command {
+        put.value = vec![0; 1 << 20].into();
+    }
+    command
+}
+
 fn receive(mut installer: Installer, reader: SnapshotReader) -> IncomingStore {
     reader.for_each(|piece| installer.push(&piece.unwrap()).unwrap());
     installer.finish().unwrap()
@@ -100,10 +108,12 @@ impl Group {
 
     /// Finishes a repair, and compares the tenant with that of `good`, also after a restart.
     fn finish(&mut self, repair: Repair, state: RepairedState, good: &Group) {
+        while repair.replay_next(&state, NOW).unwrap() {}
         self.machine()
-            .finish_repair(&repair, state, NOW, NOW)
+            .finish_repair(&repair, &state, NOW, NOW)
             .unwrap();
-        drop(repair);
+        assert!(self.machine().backlogs().bytes() <= 1 << 20);
+        drop((repair, state));
         self.machine().backlogs().run_all(NOW).unwrap();
         let hash = |group: &Group| group.tenants().hash_kv(&group.a(), 0).unwrap();
         assert_eq!(hash(self), hash(good));
@@ -178,26 +188,61 @@ fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
 }
 
 #[test]
-fn entries_wait_for_a_repair_during_which_the_tenant_has_written_96_mib() {
-    let [mut own, good] = [(); 2].map(|()| member());
+fn the_log_goes_on_however_much_the_tenant_writes_during_its_repair() {
+    let [mut own, mut good] = [(); 2].map(|()| member());
     own.a().quarantine.begin(QuarantineCause::Damaged, "test");
     let (repair, copy) = (own.begin(), own.copy_from(&good));
-    let (mut large, mut entry) = ([put("large", 0)], Vec::new());
-    if let Command::Put(put) = &mut large[0] {
-        put.value = vec![0; 1 << 20].into();
-    }
-    put("next", 0).encode(A, &Caller::Server, &mut entry);
-    for _ in 0..96 {
-        assert!(own.machine().can_dispatch(&entry));
-        own.dispatch(A, &large);
-    }
-    assert!(!own.machine().can_dispatch(&entry));
-    assert!(!own.machine().backlogs().needs_snapshot());
+    let mut next = Vec::new();
+    put("next", 0).encode(A, &Caller::Server, &mut next);
+    let mut write = |own: &mut Group, mebibytes| {
+        for _ in 0..mebibytes {
+            assert!(own.machine().can_dispatch(&next));
+            own.dispatch(A, &[large_put()]);
+            good.dispatch(A, &[large_put()]);
+        }
+    };
+    // More than the backlogs can hold.
+    write(&mut own, 130);
     let state = repair.install(&copy, NOW).unwrap();
-    own.machine()
-        .finish_repair(&repair, state, NOW, NOW)
-        .unwrap();
-    assert!(own.machine().can_dispatch(&entry));
+    drop(copy);
+    // The tenant writes half as fast as the member replays.
+    for _ in 0..10 {
+        write(&mut own, 1);
+        (0..2).for_each(|_| assert!(repair.replay_next(&state, NOW).unwrap()));
+    }
+    assert_eq!(own.machine().backlogs().bytes(), 0);
+    own.finish(repair, state, &good);
+}
+
+#[test]
+fn a_repair_begins_again_if_the_tenant_writes_faster_than_the_replay() {
+    let mut own = member();
+    own.a().quarantine.begin(QuarantineCause::Damaged, "test");
+    let repair = own.begin();
+    let state = repair.reload(true, NOW).unwrap();
+    (0..128).for_each(|_| own.dispatch(A, &[large_put()]));
+    assert!(matches!(
+        repair.replay_next(&state, NOW),
+        Err(RepairError::TooSlow)
+    ));
+}
+
+#[test]
+fn a_restart_during_the_replay_applies_each_command_once() {
+    let [mut own, mut good] = [(); 2].map(|()| member());
+    own.a().quarantine.begin(QuarantineCause::Damaged, "test");
+    for group in [&mut own, &mut good] {
+        group.dispatch(A, &[put("k", 0), put("k", 0)]);
+        group.dispatch(A, &[Command::Compact { revision: 3 }, put("k", 0)]);
+    }
+    let repair = own.begin();
+    let state = repair.reload(true, NOW).unwrap();
+    (0..3).for_each(|_| assert!(repair.replay_next(&state, NOW).unwrap()));
+    drop((repair, state));
+    own.reopen();
+    let repair = own.begin();
+    let state = repair.reload(true, NOW).unwrap();
+    own.finish(repair, state, &good);
 }
 
 #[test]
@@ -222,10 +267,9 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
             .is_none()
     );
     // `own` drops the command that waits for the repair.
-    let repair = own.begin();
-    let keys = repair.waiting_commands().unwrap();
-    assert_eq!(keys.len(), 1);
-    own.machine().drop_waiting_commands(repair, keys);
+    let tenant = own.a();
+    assert_eq!(own.machine().drop_waiting_commands(&tenant), 1);
+    drop(tenant);
     // Neither can now repair the tenant from its own files.
     for mut group in [own, receiver] {
         group.reopen();
@@ -316,7 +360,7 @@ fn leases_do_not_expire_during_a_quarantine_and_restart_after_it() {
     assert!(own.a().due_lease_owners(later).is_empty());
     let state = repair.reload(true, later).unwrap();
     own.machine()
-        .finish_repair(&repair, state, later, NOW)
+        .finish_repair(&repair, &state, later, NOW)
         .unwrap();
     assert!(own.a().due_lease_owners(later).is_empty());
     assert!(!own.a().due_lease_owners(Millis(120_000)).is_empty());

@@ -51,6 +51,8 @@ counters! {
     repairs_across_compactions,
     /// Repairs that a crash has ended.
     repairs_killed,
+    /// Waiting commands that repairs have applied from the store.
+    commands_replayed,
     /// Indexes that were unloaded.
     indexes_unloaded,
     /// Proposals on a follower.

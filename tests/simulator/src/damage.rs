@@ -21,11 +21,11 @@ pub(crate) struct RepairAttempt {
 }
 
 /// The last completed step of a repair: it has begun, another member's copy was received, or that
-/// copy was installed.
+/// copy was installed, and some of the waiting commands were replayed on it.
 enum Step {
     Started,
     Copied(IncomingStore),
-    Installed(Box<RepairedState>),
+    Installed(RepairedState),
 }
 
 impl World {
@@ -101,12 +101,11 @@ impl World {
     fn begin_repair(&mut self, process: &mut Process) -> Option<RepairAttempt> {
         let tenant = process.replica.tenants.quarantined().pop()?;
         let machine = process.replica.core.machine().machine();
-        let repair = machine.begin_repair(&tenant)?;
         if self.random.percent(15) {
-            let keys = repair.waiting_commands().ok()?;
-            machine.drop_waiting_commands(repair, keys);
+            machine.drop_waiting_commands(&tenant);
             return None;
         }
+        let repair = machine.begin_repair(&tenant)?;
         Some(RepairAttempt {
             repair,
             step: Step::Started,
@@ -125,7 +124,7 @@ impl World {
         let step = match attempt.step {
             Step::Started => Step::Copied(self.copy(process, repair)?),
             Step::Copied(copy) => match repair.install(&copy, process.clock()) {
-                Ok(state) => Step::Installed(Box::new(state)),
+                Ok(state) => Step::Installed(state),
                 Err(RepairError::Ahead) => Step::Copied(copy),
                 Err(RepairError::Behind | RepairError::Obsolete | RepairError::Store(_)) => {
                     return None;
@@ -138,11 +137,18 @@ impl World {
                 }
             },
             Step::Installed(state) => {
+                while repair.replay_next(&state, process.clock()).ok()? {
+                    self.oracle().counters.commands_replayed += 1;
+                    if self.random.percent(5) {
+                        let step = Step::Installed(state);
+                        return Some(RepairAttempt { step, ..attempt });
+                    }
+                }
                 process
                     .replica
                     .core
                     .machine()
-                    .finish_repair(repair, *state)
+                    .finish_repair(repair, &state)
                     .ok()?;
                 let oracle = &mut *self.oracle();
                 let compacted = oracle.neighbours.compacted(repair.tenant.id);

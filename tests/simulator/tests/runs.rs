@@ -36,6 +36,7 @@ fn no_seed_violates_anything() {
         total.queued_commands,
         total.backlogs_restored,
         total.repairs,
+        total.commands_replayed,
         total.forwards,
         total.linearizable_reads,
         total.watch_events,

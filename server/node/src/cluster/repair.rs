@@ -6,6 +6,7 @@
 
 use super::links::snapshot_pieces;
 use crate::Node;
+use crate::store::STAGED_BYTES_MAX;
 use holdfast_peer::{CallError, SnapshotPieces};
 use holdfast_state::{Machine, Repair, RepairError, RepairedState, Tenant};
 use holdfast_storage::TenantId;
@@ -27,9 +28,9 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// can damage each new copy. It begins anew after [`BACK_OFF_MAX`] without an attempt.
 const BACK_OFF_MIN: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
-/// Limit for the commands that wait for repairs, divided evenly among the tenants in quarantine. A
-/// restart reads all of these commands.
-const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// Limit for the commands that wait between attempts, divided evenly among the tenants in
+/// quarantine. During an attempt, only the disk limits them.
+const WAITING_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum RepairAttemptError {
@@ -87,7 +88,7 @@ async fn repair_with_back_off(node: &Arc<Node>) {
         sleep(POLL_INTERVAL).await;
         let quarantined = node.state.tenants.quarantined();
         back_offs.retain(|_, back_off| back_off.retry_at.elapsed() < BACK_OFF_MAX);
-        let waiting_bytes_max = WAITING_BYTES_MAX / quarantined.len().max(1) as u64;
+        let waiting_bytes_max = WAITING_BYTES_MAX / quarantined.len().max(1);
         for tenant in quarantined {
             let (id, node, started_at) = (tenant.id, node.clone(), Instant::now());
             let last = back_offs.get(&id).copied();
@@ -219,10 +220,15 @@ impl Node {
             true => repair.reload(self.config.auto_repair, self.state.clock.now())?,
             false => self.fetch_copy(source, repair, min_index)?,
         };
-        let _previous = self
-            .raft
+        while repair.replay_next(&state, self.state.clock.now())? {
+            // Leave room for the other tenants, whose writes wait at the limit.
+            while self.state.tenants.store().staged_bytes() > STAGED_BYTES_MAX / 2 {
+                std::thread::sleep(CATCH_UP_POLL_INTERVAL);
+            }
+        }
+        self.raft
             .group
-            .with_machine(|applier| applier.finish_repair(repair, state))?;
+            .with_machine(|applier| applier.finish_repair(repair, &state))?;
         self.cluster.repair_sources.lock().remove(&repair.tenant.id);
         self.state
             .observer
@@ -269,17 +275,12 @@ impl Node {
     /// Drops a tenant's waiting commands if they exceed `bytes_max` and another member has a good
     /// copy. Without such a copy they are kept, as they may be the last trace of acknowledged
     /// writes. They cannot grow then, because no member accepts further ones.
-    fn limit_waiting_commands(&self, tenant: &Arc<Tenant>, bytes_max: u64) {
-        if tenant
-            .quarantine
-            .report()
-            .is_some_and(|report| report.waiting_bytes > bytes_max)
+    fn limit_waiting_commands(&self, tenant: &Tenant, bytes_max: usize) {
+        if tenant.quarantine.waiting_bytes() > bytes_max
             && !self.peers_with_copy(tenant.id).is_empty()
-            && let Some(repair) = self.with_machine(|machine| machine.begin_repair(tenant))
-            && let Ok(keys) = repair.waiting_commands()
+            && let commands @ 1.. = self.with_machine(|it| it.drop_waiting_commands(tenant))
         {
-            tracing::warn!(tenant = %tenant.name(), commands = keys.len(), "dropping the commands that wait for a repair, which other members apply");
-            self.with_machine(|machine| machine.drop_waiting_commands(repair, keys));
+            tracing::warn!(tenant = %tenant.name(), commands, "dropped the commands that wait for a repair, which other members apply");
         }
     }
 

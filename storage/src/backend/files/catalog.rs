@@ -69,16 +69,18 @@ impl CatalogView {
         &self.folder
     }
 
-    /// The records whose key begins with `prefix`. With a keyring, it reads all state records of
-    /// the same kind and tenant.
+    /// The records whose key begins with `prefix`, and that `is_kept` accepts. With a keyring, it
+    /// reads all state records of the same kind and tenant, unless `prefix` is the whole key of a
+    /// queued command.
     pub(super) fn records(
         &self,
         kind: CatalogKind,
         prefix: &[u8],
+        is_kept: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> io::Result<BTreeMap<Bytes, Bytes>> {
         let mut stored_prefix = kind.key(prefix);
-        if self.keyring.is_some() {
-            stored_prefix.truncate(sealed_record::plaintext_prefix(&stored_prefix).len());
+        if let Some(keyring) = &self.keyring {
+            stored_prefix = sealed_record::stored_prefix(keyring, &stored_prefix);
         }
         let overlay = Some((Arc::clone(&self.overlay), *self.seqno_limit));
         let found = self.tree.prefix(stored_prefix, *self.seqno_limit, overlay);
@@ -94,7 +96,10 @@ impl CatalogView {
             ))
         });
         copies
-            .filter(|record| !matches!(record, Ok((key, _)) if !key.starts_with(prefix)))
+            .filter(|record| match record {
+                Ok((key, value)) => key.starts_with(prefix) && is_kept(key, value),
+                Err(_) => true,
+            })
             .collect()
     }
 }

@@ -76,10 +76,11 @@ impl Contents {
     pub(in crate::backend) fn meta(
         &self,
         prefix: &[u8],
+        is_kept: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
         let records = self
             .catalog
-            .records(super::catalog::CatalogKind::State, prefix);
+            .records(super::catalog::CatalogKind::State, prefix, is_kept);
         if let Err(error) = &records
             && is_damage(error)
         {

@@ -155,13 +155,13 @@ fn check_keyring(generation: &Path, keyring: Option<&Keyring>) -> Result<(), Ope
 /// The erasures that were not finished. They begin again.
 fn read_erasures(catalog: &CatalogView, now: u64) -> io::Result<BTreeMap<TenantId, ErasurePhase>> {
     let erasure = |mut key: Bytes| Ok((TenantId(key.try_get_u32()?), ErasurePhase::Removed(now)));
-    let records = catalog.records(CatalogKind::Erasure, &[])?;
+    let records = catalog.records(CatalogKind::Erasure, &[], &mut |_, _| true)?;
     records.into_keys().map(erasure).collect()
 }
 
 fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
     let path = catalog.path();
-    let records = catalog.records(CatalogKind::Checkpoint, &[]);
+    let records = catalog.records(CatalogKind::Checkpoint, &[], &mut |_, _| true);
     let records = records.map_err(|error| OpenError::unreadable(path, error))?;
     let mut record = records.into_values().next().unwrap_or_default();
     match (
@@ -186,7 +186,7 @@ fn read_segments(
     directory: &SegmentDirectory,
     options: &StoreOptions,
 ) -> Result<(Vec<Segment>, BTreeMap<SegmentId, Damage>), OpenError> {
-    let records = catalog.records(CatalogKind::Segment, &[]);
+    let records = catalog.records(CatalogKind::Segment, &[], &mut |_, _| true);
     let (mut segments, mut unopened) = (Vec::new(), BTreeMap::new());
     for (key, mut record) in
         records.map_err(|error| OpenError::unreadable(catalog.path(), error))?

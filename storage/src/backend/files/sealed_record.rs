@@ -18,6 +18,9 @@ const STATE: u8 = CatalogKind::State as u8;
 const REGISTRY_ENTRY: u8 = b't';
 /// Clients cannot search for collisions, because the hash has a secret key.
 const HASH_BYTES: usize = 16;
+const QUEUED: u8 = RecordKind::Queued as u8;
+/// The length of the key of a queued command: both kind bytes, the tenant and the log position.
+const QUEUED_KEY_BYTES: usize = 2 + 4 + 16;
 
 fn leading_tenant(bytes: &[u8]) -> Option<TenantId> {
     Some(TenantId(u32::from_be_bytes(*bytes.first_chunk()?)))
@@ -30,7 +33,7 @@ pub(super) fn tenant_of(key: &[u8]) -> Option<TenantId> {
 }
 
 /// The part of a key, or of a prefix, that is stored as it is.
-pub(super) fn plaintext_prefix(key: &[u8]) -> &[u8] {
+fn plaintext_prefix(key: &[u8]) -> &[u8] {
     // A state record keeps both kind bytes, and the four bytes of a tenant's number if it has one.
     let bytes = match key {
         [STATE, kind, ..] if *kind == REGISTRY_ENTRY || RecordKind::of_tag(*kind).is_some() => 6,
@@ -59,6 +62,17 @@ pub(super) fn stored_key(keyring: &Keyring, key: &[u8]) -> Result<Vec<u8>, Ciphe
         stored.extend_from_slice(&keyring.key_of(owner(key))?.hash(key)[..HASH_BYTES]);
     }
     Ok(stored)
+}
+
+/// What the stored keys of all records with this prefix begin with. Queued commands can be many
+/// and large, so a single one is found by its hash.
+pub(super) fn stored_prefix(keyring: &Keyring, prefix: &[u8]) -> Vec<u8> {
+    let is_whole_key = prefix.starts_with(&[STATE, QUEUED]) && prefix.len() == QUEUED_KEY_BYTES;
+    // A tenant without an encryption key has no records.
+    let whole = is_whole_key.then(|| stored_key(keyring, prefix).ok());
+    whole
+        .flatten()
+        .unwrap_or_else(|| plaintext_prefix(prefix).to_vec())
 }
 
 /// Returns the stored key and value.

@@ -89,7 +89,7 @@ impl FileWriter {
             found = found
                 || !contents
                     .catalog
-                    .records(CatalogKind::State, &prefix)?
+                    .records(CatalogKind::State, &prefix, &mut |_, _| true)?
                     .is_empty();
         }
         Ok(found)

@@ -47,8 +47,8 @@ impl Tenants {
         };
         // A repair that began before the removal may be adding records.
         let _repaired = self.repairing.lock();
-        let records = self.store.view().records_of(tenant)?.into_iter();
-        let mut changes: Vec<_> = records.map(|(key, _)| Change::DropMeta(key)).collect();
+        let keys = self.store.view().record_keys_of(tenant)?.into_iter();
+        let mut changes: Vec<_> = keys.map(Change::DropMeta).collect();
         changes.push(Change::EraseTenant(tenant));
         Ok(Some(PurgedData {
             tenant,

@@ -11,10 +11,11 @@
 
 use super::executor::{Applied, ApplyError, Executor, unless_quarantined};
 use super::panic_context::PanicContext;
-use super::queued::{CommandPosition, QueuedCommand};
+use super::queued::QueuedCommand;
 use crate::group_state::Tenants;
 use crate::group_state::verification::TenantScan;
 use crate::tenant_state::Tenant;
+use crate::tenant_state::lag::CommandPosition;
 use futures::channel::oneshot;
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;
@@ -135,8 +136,8 @@ pub struct Backlogs {
     /// priority, and Raft's thread would wait for that thread.
     state: std::sync::Mutex<Scheduler>,
     changed: Condvar,
-    /// Locked for reading while work runs.
-    running: RwLock<()>,
+    /// Locked for reading while work runs, or a repair replays a command.
+    pub(super) running: RwLock<()>,
     bytes: AtomicUsize,
     /// See [`Backlogs::needs_snapshot`].
     pub(super) is_blocked: AtomicBool,

@@ -200,7 +200,8 @@ impl Executor {
             return Ok(None);
         };
         if !is_planted(Defect::QueuedCommandReplayed) {
-            self.changes.push(Change::DropMeta(queued.key(tenant.id)));
+            let key = QueuedCommand::key(tenant.id, queued.position);
+            self.changes.push(Change::DropMeta(key));
         }
         let (tenants, touched) = (self.tenants.clone(), std::slice::from_ref(tenant));
         // The store gets the rows before the new index is published, so that no reader misses a

@@ -216,6 +216,7 @@ impl Machine {
             let close_if_omitted = |tenant: &Tenant| {
                 if let Some((cause, reason)) = &quarantine {
                     tenant.quarantine.begin(*cause, reason);
+                    tenant.quarantine.clear_waiting();
                 }
             };
             gone.retain(|other| *other != id);

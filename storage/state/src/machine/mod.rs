@@ -34,7 +34,6 @@ pub use install::{IncomingState, InstallFault};
 pub use members::{check_stored_level, reset_to_new_cluster};
 pub use options::MachineOptions;
 pub use panic_context::applying_tenant;
-pub use queued::CommandPosition;
 pub use repair::{Repair, RepairError, RepairedState};
 
 use crate::command::Command;
@@ -43,6 +42,7 @@ use crate::group_state::verification::TenantScan;
 use crate::request::response::{CommandResponse, Refusal};
 use crate::tenant_registry::TenantError;
 use crate::tenant_state::Tenant;
+use crate::tenant_state::lag::CommandPosition;
 use crate::tenant_state::space::RowBytes;
 use backlogs::{Responder, Work};
 use bytes::Bytes;
@@ -56,8 +56,8 @@ use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use panic_context::PanicContext;
 use queued::{PlatformContext, QueuedCommand};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 /// The response to a command of the platform. It has no revision, because a tenant's revision at
 /// that moment depends on this member's backlog.
@@ -113,8 +113,6 @@ pub struct Machine {
     to_verify: Option<RangeInclusive<TenantId>>,
     /// See [`Machine::quarantine_by_name`].
     quarantined_names: Vec<String>,
-    /// The limit of the [`Repair`] in progress.
-    replay_limit: Weak<repair::ReplayLimit>,
 }
 
 impl Machine {
@@ -421,7 +419,8 @@ impl Machine {
     fn queue(&mut self, tenant: &Arc<Tenant>, encoded: &[u8]) -> oneshot::Receiver<Applied> {
         let command = QueuedCommand::new(self.current, self.executor.context, encoded);
         if !is_planted(Defect::LogCutPastBacklog) {
-            let record = Change::PutMeta(command.key(tenant.id), command.record.clone());
+            let key = QueuedCommand::key(tenant.id, command.position);
+            let record = Change::PutMeta(key, command.record.clone());
             self.executor.changes.push(record);
         }
         let (sender, receiver) = oneshot::channel();

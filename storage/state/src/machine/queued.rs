@@ -7,12 +7,14 @@
 use crate::command::Command;
 use crate::group_state::Tenants;
 use crate::records::error::{RestoreError, damaged};
-use crate::records::{Records, record_key, with_prefix};
+use crate::records::{Records, key_suffix, record_key, with_prefix};
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant_registry::TenantLimit;
 use crate::tenant_state::Tenant;
+use crate::tenant_state::lag::CommandPosition;
 use bytes::{Buf, BufMut, Bytes};
+use holdfast_storage::backend::Store;
 use holdfast_storage::{RecordKind, TenantId};
 
 /// The length of an encoded [`PlatformContext`]: two bytes of flags, and three limits.
@@ -46,18 +48,6 @@ impl PlatformContext {
             roles_max: limit(TenantLimit::Roles),
         }
     }
-}
-
-/// The position of a command in the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CommandPosition {
-    /// The index of its entry.
-    pub index: u64,
-    /// The number of commands before it in the entry.
-    pub offset: u32,
-    /// 0 for the command in the log itself. The commands that a platform command causes in tenants,
-    /// its *effects*, count from 1.
-    pub effect: u32,
 }
 
 /// A committed command that is not applied yet.
@@ -98,19 +88,34 @@ impl QueuedCommand {
 
     /// Leaves the command in the store until the tenant's quarantine ends.
     pub(super) fn wait_for_repair(&self, tenant: &Tenant) {
+        let (bytes, changes_platform_users) = (self.memory_bytes(), self.changes_platform_users());
         tenant
             .quarantine
-            .count_waiting(self.memory_bytes(), self.changes_platform_users());
+            .add_waiting(self.position, bytes, changes_platform_users);
+    }
+
+    /// Notes which commands of a quarantined tenant wait in the store, without keeping them in
+    /// memory.
+    pub(super) fn find_waiting(store: &Store, tenant: &Tenant) -> Result<(), RestoreError> {
+        // A command is stored before it is noted. So this order misses none that arrives meanwhile.
+        tenant.quarantine.clear_waiting();
+        let prefix = record_key(RecordKind::Queued, tenant.id, &[]);
+        let invalid = store.view().meta_where(&prefix, &mut |key, record| {
+            let command = QueuedCommand::decode(tenant.id, key_suffix(key), record);
+            command.map(|it| it.wait_for_repair(tenant)).is_none()
+        })?;
+        QueuedCommand::restore(&invalid, tenant.id).map(drop)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         OVERHEAD_BYTES + self.record.len()
     }
 
-    pub(super) fn key(&self, tenant: TenantId) -> Bytes {
-        let mut rest = self.position.index.to_be_bytes().to_vec();
-        rest.put_u32(self.position.offset);
-        rest.put_u32(self.position.effect);
+    /// The key of the record of a tenant's command.
+    pub(super) fn key(tenant: TenantId, position: CommandPosition) -> Bytes {
+        let mut rest = position.index.to_be_bytes().to_vec();
+        rest.put_u32(position.offset);
+        rest.put_u32(position.effect);
         record_key(RecordKind::Queued, tenant, &rest)
     }
 

@@ -5,16 +5,20 @@
 //! never takes the tenant back to an earlier revision, which clients may already have passed.
 
 use super::Machine;
+use super::backlogs::Backlogs;
+use super::executor::{ApplyError, Executor};
 use super::install::hub_messages;
 use super::options::MachineOptions;
+use super::panic_context::PanicContext;
 use super::queued::QueuedCommand;
 use super::restore::{StoredCopy, restore_tenant};
 use crate::command::Command;
 use crate::group_state::Tenants;
 use crate::records::error::RestoreError;
 use crate::records::{key_suffix, record_key};
+use crate::tenant_state::lag::CommandPosition;
 use crate::tenant_state::quarantine::{QuarantineCause, quarantine_key};
-use crate::tenant_state::{Tenant, TenantState};
+use crate::tenant_state::{Shared, Tenant, TenantState};
 use bytes::Bytes;
 use holdfast_storage::backend::{self, IncomingStore, ReadError, StoreView};
 use holdfast_storage::lease::Millis;
@@ -23,10 +27,11 @@ use holdfast_storage::{Change, RecordKind, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The commands that arrive during a copy return to memory, and must leave room in the backlogs'
-/// budget of 128 MiB. Further entries wait in the log until the attempt ends. If the attempt failed
-/// instead, a large tenant that keeps writing would never be repaired.
-const REPLAY_BYTES_MAX: u64 = 96 << 20;
+/// The replay ends when this much is left. The rest becomes the tenant's backlog, in memory.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+/// An attempt fails if the waiting commands grow by this much during the replay. The tenant then
+/// writes faster than this member replays, and would keep the other tenants from their repairs.
+const REPLAY_GROWTH_BYTES_MAX: usize = 128 << 20;
 
 /// Why an attempt to repair a tenant has failed. The tenant stays in quarantine.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +48,15 @@ pub enum RepairError {
     /// This member would apply commands that the copy already has.
     #[error("this member has not reached the log position of the copy")]
     Ahead,
+    /// A waiting command has met damage in the copy.
+    #[error("the copy is damaged")]
+    Damaged,
+    /// A waiting command has failed for another reason.
+    #[error(transparent)]
+    Replay(#[from] ApplyError),
+    /// The replay does not catch up with the log.
+    #[error("the tenant writes faster than this member replays its commands")]
+    TooSlow,
     /// The attempt is no longer needed, or no longer enough.
     #[error("the tenant or its quarantine has changed meanwhile")]
     Obsolete,
@@ -62,36 +76,28 @@ impl From<ReadError> for RepairError {
 /// 1. [`Machine::begin_repair`] fixes the log position that a copy should have reached.
 /// 2. On any thread, [`Repair::install`] puts another member's copy into the store, or
 ///    [`Repair::reload`] reads this member's own copy again.
-/// 3. [`Machine::finish_repair`] replaces the state in memory, and queues the waiting commands.
-#[derive(Clone)]
+/// 3. On any thread, [`Repair::replay_next`] applies the waiting commands from the store, until few
+///    are left. The log goes on meanwhile, and adds further ones.
+/// 4. [`Machine::finish_repair`] replaces the state in memory, and queues the remaining commands.
 pub struct Repair {
     /// The tenant.
     pub tenant: Arc<Tenant>,
     /// A copy that has applied the tenant's commands up to this log index is recent enough.
     pub min_index: u64,
     tenants: Arc<Tenants>,
+    backlogs: Arc<Backlogs>,
     options: MachineOptions,
     /// This and the next field have their values from the start of the attempt.
     cause: QuarantineCause,
     generation: u64,
-    _replay_limit: Arc<ReplayLimit>,
 }
 
-/// Enforces [`REPLAY_BYTES_MAX`] as long as its [`Repair`] exists.
-pub(super) struct ReplayLimit {
+/// The state of a tenant during its repair. Dropping it takes long for a large index.
+pub struct RepairedState {
+    /// A second instance of the tenant. No request or watch knows it, so the replay can change it.
     tenant: Arc<Tenant>,
-    waiting_bytes_max: u64,
+    waiting_bytes_max: usize,
 }
-
-impl ReplayLimit {
-    fn is_reached(&self) -> bool {
-        let report = self.tenant.quarantine.report();
-        report.is_some_and(|report| report.waiting_bytes >= self.waiting_bytes_max)
-    }
-}
-
-/// The state of a tenant outside the machine. Dropping it takes long for a large index.
-pub struct RepairedState(TenantState);
 
 impl Repair {
     /// Validates another member's copy, and replaces the tenant's rows and records by it. The
@@ -116,30 +122,28 @@ impl Repair {
             .map_or(index, |first| first.position.index - 1);
         // The whole copy is usable if this member can replay all later commands. Otherwise this
         // member keeps its own state records, and takes only the rows, which must match them.
-        let takes_records = self.waits_after(applied)?;
+        let takes_records = self.waits_after(applied);
         if !takes_records && !self.has_same_rows(&view)? {
             return Err(RepairError::Behind);
         }
-        let _not_erased = self.tenants.repairing.lock();
+        let not_erased = self.tenants.repairing.lock();
         self.check_current()?;
         store.replace_tenant(id, copy, self.generation, |key| {
             !takes_records || is_newer_than_copy(key, index)
         })?;
-        match takes_records {
-            true => Ok(RepairedState(stored.state)),
-            false => self.reload(false, now),
+        drop(not_erased);
+        if takes_records {
+            self.begin_replay(stored.state)
+        } else {
+            self.reload(false, now)
         }
     }
 
     /// Whether all of the tenant's commands after this log index wait in the store.
-    fn waits_after(&self, index: u64) -> Result<bool, RepairError> {
-        if index >= self.min_index || self.cause.needs_other_copy() {
-            return Ok(index >= self.min_index);
-        }
-        let waiting = QueuedCommand::restore(&self.queued_records()?, self.tenant.id)?;
-        Ok(waiting
-            .first()
-            .is_some_and(|first| first.position.index <= index))
+    fn waits_after(&self, index: u64) -> bool {
+        let first = self.tenant.quarantine.first_waiting();
+        index >= self.min_index
+            || (!self.cause.needs_other_copy() && first.is_some_and(|first| first.index <= index))
     }
 
     /// Whether an older copy has the rows that this member should have. One log has made both, so
@@ -165,27 +169,82 @@ impl Repair {
         if scrubs {
             store.scrub(id)?;
         }
-        let view = store.view();
-        let state = restore_tenant(&view, &view.records_of(id)?, id, &self.options, now, true)?;
-        Ok(RepairedState(state))
+        let (view, mut records) = (store.view(), Vec::new());
+        for kind in RecordKind::ALL
+            .iter()
+            .filter(|it| **it != RecordKind::Queued)
+        {
+            records.extend(view.meta(&record_key(*kind, id, &[]))?);
+        }
+        records.sort_unstable();
+        self.begin_replay(restore_tenant(
+            &view,
+            &records,
+            id,
+            &self.options,
+            now,
+            true,
+        )?)
     }
 
-    /// The keys of the waiting commands, for [`Machine::drop_waiting_commands`].
+    /// Prepares the replay of the waiting commands on `state`, which is the one in the store.
+    fn begin_replay(&self, state: TenantState) -> Result<RepairedState, RepairError> {
+        let (id, quarantine) = (self.tenant.id, &self.tenant.quarantine);
+        {
+            let _not_replaced = self.backlogs.running.read();
+            self.check_current()?;
+            QueuedCommand::find_waiting(&self.tenants.store, &self.tenant)?;
+        }
+        let shared = Shared {
+            indexes: self.tenants.shared.indexes.clone(),
+            quarantines: Arc::default(),
+            lease_totals: Arc::default(),
+            lease_ownership: self.tenant.leases.are_owned(),
+        };
+        let registry = self.tenants.registry();
+        let record = registry.get(id).ok_or(RepairError::Obsolete)?;
+        let limits = registry.limits_of(id, record, self.options.quota_bytes);
+        Ok(RepairedState {
+            tenant: Arc::new(Tenant::new(id, record, &limits, state, &shared)),
+            waiting_bytes_max: quarantine.waiting_bytes() + REPLAY_GROWTH_BYTES_MAX,
+        })
+    }
+
+    /// Applies the first waiting command to `state` and to the store. Returns `false` instead if
+    /// [`Machine::finish_repair`] is due: few commands are left, and all are newer than this attempt.
+    /// So no client has seen a later state on this member.
     ///
     /// # Errors
-    /// The store cannot be read.
-    pub fn waiting_commands(&self) -> Result<Vec<Bytes>, ReadError> {
-        Ok(self
-            .queued_records()?
-            .into_iter()
-            .map(|(key, _)| key)
-            .collect())
+    /// [`RepairError`].
+    pub fn replay_next(&self, state: &RepairedState, now: Millis) -> Result<bool, RepairError> {
+        let _not_replaced = self.backlogs.running.read();
+        let _not_erased = self.tenants.repairing.lock();
+        self.check_current()?;
+        let quarantine = &self.tenant.quarantine;
+        let bytes = quarantine.waiting_bytes();
+        if bytes > state.waiting_bytes_max {
+            return Err(RepairError::TooSlow);
+        }
+        let is_due = |it: &CommandPosition| it.index <= self.min_index || bytes > BACKLOG_BYTES_MAX;
+        let Some(position) = quarantine.first_waiting().filter(is_due) else {
+            return Ok(false);
+        };
+        if let Some(command) = self.read_waiting(position)? {
+            let _context = PanicContext::enter(&self.tenant);
+            let mut executor = Executor::new(self.tenants.clone());
+            executor.keeps_responses = false;
+            let applied = executor.apply_queued(&state.tenant, &command, now)?;
+            applied.ok_or(RepairError::Damaged)?;
+        }
+        quarantine.remove_waiting(position);
+        Ok(true)
     }
 
-    fn queued_records(&self) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
-        self.tenants
-            .store
-            .meta(&record_key(RecordKind::Queued, self.tenant.id, &[]))
+    /// `None` if the command was noted twice, and is already applied.
+    fn read_waiting(&self, at: CommandPosition) -> Result<Option<QueuedCommand>, RepairError> {
+        let id = self.tenant.id;
+        let records = self.tenants.store.meta(&QueuedCommand::key(id, at))?;
+        Ok(QueuedCommand::restore(&records, id)?.pop())
     }
 
     /// Checks that the attempt is not obsolete.
@@ -278,10 +337,6 @@ impl Machine {
             .is_blocked
             .store(is_blocked, Ordering::Relaxed);
         !is_blocked
-            && !self
-                .replay_limit
-                .upgrade()
-                .is_some_and(|limit| limit.is_reached())
     }
 
     /// Stages the records of the quarantines, and returns whether one has changed.
@@ -301,55 +356,57 @@ impl Machine {
         if tenant.lag.has_backlog() {
             return None;
         }
-        let replay_limit = Arc::new(ReplayLimit {
-            tenant: tenant.clone(),
-            waiting_bytes_max: report.waiting_bytes + REPLAY_BYTES_MAX,
-        });
-        self.replay_limit = Arc::downgrade(&replay_limit);
         Some(Repair {
             tenant: tenant.clone(),
             min_index: self.position.index,
             tenants: self.tenants.clone(),
+            backlogs: self.backlogs.clone(),
             options: self.options.clone(),
             cause: report.cause,
             generation: self.tenants.store.generation(),
-            _replay_limit: replay_limit,
         })
     }
 
-    /// Ends an attempt by removing [`Repair::waiting_commands`]. Only another member's copy can
-    /// repair the tenant afterwards.
-    pub fn drop_waiting_commands(&mut self, repair: Repair, keys: Vec<Bytes>) {
-        if repair.check_current().is_err() {
-            return;
+    /// Removes the waiting commands of a quarantined tenant, and returns their number. Only another
+    /// member's copy can repair the tenant afterwards. No [`Repair`] of it may be in progress.
+    pub fn drop_waiting_commands(&mut self, tenant: &Tenant) -> usize {
+        if !tenant.quarantine.is_active() || tenant.lag.has_backlog() {
+            return 0;
         }
-        let (Repair { tenant, .. }, cause) = (repair, QuarantineCause::Incomplete);
+        let cause = QuarantineCause::Incomplete;
         tenant.quarantine.begin(cause, cause.describe());
-        tenant.quarantine.reset_waiting();
-        let changes = keys
-            .into_iter()
-            .map(Change::DropMeta)
+        let positions = tenant.quarantine.waiting();
+        tenant.quarantine.clear_waiting();
+        let changes = positions
+            .iter()
+            .map(|position| Change::DropMeta(QueuedCommand::key(tenant.id, *position)))
             .chain(tenant.quarantine.take_record());
         self.tenants.store.stage(self.position, changes.collect());
+        positions.len()
     }
 
-    /// Opens the tenant with a state from `repair`, and returns its previous one. A leader extends
-    /// its leases as in [`Machine::promote_leases`].
+    /// Opens the tenant with `repaired`, which gets the previous state in exchange. A leader
+    /// extends the leases as in [`Machine::promote_leases`].
     ///
     /// # Errors
     /// [`RepairError`].
     pub fn finish_repair(
         &mut self,
         repair: &Repair,
-        RepairedState(mut state): RepairedState,
+        repaired: &RepairedState,
         now: Millis,
         extend: Millis,
-    ) -> Result<RepairedState, RepairError> {
+    ) -> Result<(), RepairError> {
         repair.check_current()?;
         let Repair {
             tenant, tenants, ..
         } = repair;
-        let commands = QueuedCommand::restore(&repair.queued_records()?, tenant.id)?;
+        let mut commands = Vec::new();
+        for position in tenant.quarantine.waiting() {
+            commands.extend(repair.read_waiting(position)?);
+        }
+        let empty = TenantState::empty(self.options.lease_checkpoint_interval);
+        let mut state = repaired.tenant.replace(empty);
         let _applying = tenants.applying.write();
         tenants.note_installation(self.position.index);
         tenants.store.stage(
@@ -369,6 +426,7 @@ impl Machine {
             let leadership = self.backlogs.leadership.load(Ordering::SeqCst);
             self.promote_leases_of(tenant, leadership, now, extend);
         }
-        Ok(RepairedState(before))
+        repaired.tenant.replace(before);
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use super::backlogs::{Backlogs, Work};
 use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
 use super::members::{stored_abandoned_term, stored_members, stored_or_founding};
-use super::queued::{CommandPosition, QueuedCommand};
+use super::queued::QueuedCommand;
 use crate::group_state::Tenants;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
@@ -19,6 +19,7 @@ use crate::records::{
 };
 use crate::tenant_registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant_state::index::{Index, Indexes, attach_keys, build_index};
+use crate::tenant_state::lag::CommandPosition;
 use crate::tenant_state::quarantine::QuarantineCause;
 use crate::tenant_state::space::RowBytes;
 use crate::tenant_state::{Shared, Tenant, TenantState};
@@ -49,7 +50,7 @@ impl Machine {
     ) -> Result<Machine, RestoreError> {
         let view = store.view();
         let (members, founded) = stored_or_founding(&view, &options.founding)?;
-        let records = view.meta(&[])?;
+        let records = view.meta_without_commands_of(&view.quarantined_tenants()?)?;
         let (registry, purged) = restore_registry(&view, &records)?;
         let tenants = Arc::new(Tenants {
             store: store.clone(),
@@ -86,7 +87,14 @@ impl Machine {
                 &tenants.shared,
             ));
             match stored.quarantine {
-                Some((cause, reason)) => tenant.quarantine.begin(cause, &reason),
+                Some((cause, reason)) => {
+                    tenant.quarantine.begin(cause, &reason);
+                    let found = QueuedCommand::find_waiting(&store, &tenant);
+                    // Only the commands of `default` must be readable: they may change its users.
+                    if id == TenantId::DEFAULT {
+                        found?;
+                    }
+                }
                 None if tenant.index.is_loaded() => {}
                 None => backlogs.push(&tenant, Work::Load(options.index_bytes_max), now),
             }
@@ -125,7 +133,6 @@ impl Machine {
             queued: Vec::new(),
             to_verify: None,
             quarantined_names: Vec::new(),
-            replay_limit: Default::default(),
         })
     }
 }
@@ -133,6 +140,7 @@ impl Machine {
 /// One tenant as a store has it.
 pub(super) struct StoredCopy {
     pub(super) state: TenantState,
+    /// Its backlog. The commands that wait for a repair are not read.
     pub(super) queued: Vec<QueuedCommand>,
     pub(super) quarantine: Option<(QuarantineCause, String)>,
 }
@@ -225,7 +233,7 @@ impl StoredState {
         options: &MachineOptions,
         now: Millis,
     ) -> Result<StoredState, RestoreError> {
-        let records = view.meta(&[])?;
+        let records = view.meta_without_commands_of(&view.quarantined_tenants()?)?;
         let (registry, purged) = restore_registry(view, &records)?;
         let mut tenants = Vec::with_capacity(registry.iter().len());
         let mut index_bytes = 0;

@@ -6,6 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 /// A tenant with this many bytes of queued commands admits no further ones.
 const TENANT_BACKLOG_BYTES_MAX: usize = 1 << 20;
 
+/// The position of a command in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandPosition {
+    /// The index of its entry.
+    pub index: u64,
+    /// The number of commands before it in the entry.
+    pub offset: u32,
+    /// 0 for the command in the log itself. The commands that a platform command causes in tenants,
+    /// its *effects*, count from 1.
+    pub effect: u32,
+}
+
 /// The summary of a tenant's backlog. Only [`crate::Backlogs`] changes it.
 #[derive(Default)]
 pub struct Lag {

@@ -7,6 +7,7 @@
 
 use crate::records::{Records, record_key, with_prefix};
 use crate::request::response::Refusal;
+use crate::tenant_state::lag::CommandPosition;
 use bytes::Bytes;
 use holdfast_storage::{Change, RecordKind, TenantId};
 use parking_lot::Mutex;
@@ -75,8 +76,6 @@ pub struct QuarantineReport {
     pub cause: QuarantineCause,
     /// What began it, without keys or names of users.
     pub reason: String,
-    /// The size of the commands that wait in the store.
-    pub waiting_bytes: u64,
     /// Whether a setting of this process has named the tenant, which must then not be repaired.
     pub is_held: bool,
     /// Whether a waiting command changes the users of `default`.
@@ -88,6 +87,13 @@ pub struct QuarantineReport {
 /// The quarantines of all tenants of a member. No other lock is taken while this one is held.
 pub(crate) type Quarantines = Arc<Mutex<BTreeMap<TenantId, QuarantineReport>>>;
 
+/// The commands that wait in the store, each with the memory that it would take in a backlog.
+#[derive(Default)]
+struct WaitingCommands {
+    sizes: BTreeMap<CommandPosition, usize>,
+    bytes: usize,
+}
+
 /// Whether a tenant is closed on this member. Its state in memory is then outdated, and may have
 /// half of a command. Its commands are stored as in a backlog, but not applied.
 pub struct Quarantine {
@@ -96,6 +102,8 @@ pub struct Quarantine {
     /// `all`.
     changes: AtomicU64,
     all: Quarantines,
+    /// No other lock is taken while this one is held.
+    waiting: Mutex<WaitingCommands>,
 }
 
 impl Quarantine {
@@ -104,6 +112,7 @@ impl Quarantine {
             id,
             changes: 0.into(),
             all,
+            waiting: Mutex::default(),
         }
     }
 
@@ -156,7 +165,6 @@ impl Quarantine {
         let report = all.entry(self.id).or_insert_with(|| QuarantineReport {
             cause,
             reason: reason.to_owned(),
-            waiting_bytes: 0,
             is_held: false,
             has_waiting_auth_change: false,
             recorded: None,
@@ -182,23 +190,50 @@ impl Quarantine {
     }
 
     pub(crate) fn end(&self) {
+        self.clear_waiting();
         let mut all = self.all.lock();
         if all.remove(&self.id).is_some() {
             self.changes.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    pub(crate) fn count_waiting(&self, bytes: usize, changes_platform_users: bool) {
+    /// The size of the commands that wait in the store.
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting.lock().bytes
+    }
+
+    pub(crate) fn first_waiting(&self) -> Option<CommandPosition> {
+        self.waiting.lock().sizes.keys().next().copied()
+    }
+
+    /// Notes a command that waits in the store, unless it is known.
+    pub(crate) fn add_waiting(
+        &self,
+        position: CommandPosition,
+        bytes: usize,
+        changes_platform_users: bool,
+    ) {
         if let Some(report) = self.all.lock().get_mut(&self.id) {
-            report.waiting_bytes += bytes as u64;
             report.has_waiting_auth_change |= changes_platform_users;
+        }
+        let waiting = &mut *self.waiting.lock();
+        if waiting.sizes.insert(position, bytes).is_none() {
+            waiting.bytes += bytes;
         }
     }
 
-    pub(crate) fn reset_waiting(&self) {
-        if let Some(report) = self.all.lock().get_mut(&self.id) {
-            report.waiting_bytes = 0;
-        }
+    pub(crate) fn remove_waiting(&self, position: CommandPosition) {
+        let waiting = &mut *self.waiting.lock();
+        waiting.bytes -= waiting.sizes.remove(&position).unwrap_or(0);
+    }
+
+    /// The waiting commands, in the order of the log.
+    pub(crate) fn waiting(&self) -> Vec<CommandPosition> {
+        self.waiting.lock().sizes.keys().copied().collect()
+    }
+
+    pub(crate) fn clear_waiting(&self) {
+        *self.waiting.lock() = WaitingCommands::default();
     }
 
     /// The state record, unless an earlier call has returned the same one.

@@ -19,7 +19,7 @@ async fn repair(world: &mut World) {
         let machine = &mut world.group.lock().machine;
         let repair = machine.begin_repair(&tenant).unwrap();
         let state = repair.reload(true, now).unwrap();
-        machine.finish_repair(&repair, state, now, now).unwrap();
+        machine.finish_repair(&repair, &state, now, now).unwrap();
     }
     write(world).await;
     assert!(!world.round_within(u64::MAX).await);
