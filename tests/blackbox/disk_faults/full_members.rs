@@ -62,9 +62,11 @@ async fn writes_continue_while_a_majority_has_free_disk_space() {
     }
 
     // With two full disks, all members refuse puts, but accept deletes.
-    fill(other);
     for member in 0..3 {
         let refusal = eventually(PATIENCE, "a put is refused", async || {
+            // Before each attempt, because the members free space when it is short.
+            fill(leader);
+            fill(other);
             put_at(member).await.err()
         })
         .await;
