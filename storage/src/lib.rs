@@ -17,7 +17,7 @@ mod record_kind;
 pub mod snapshot;
 mod types;
 
-pub use record_kind::RecordKind;
+pub use record_kind::{REQUESTED_QUARANTINE, RecordKind};
 pub use types::{Change, LogPosition, Revision, Row, TenantId};
 
 /// CRC-32C of `bytes`, continued from `crc` (0 to begin).

@@ -102,7 +102,20 @@ pub enum Defect {
     SecondCopyIgnored,
     /// A move neither sends nor compares the fence of a migration.
     FenceNotMoved,
+    /// A repair or a snapshot passes a copy on without comparing it with the other copies.
+    CopyNotCompared,
+    /// Snapshots and removals treat a copy that a setting holds back like a damaged one.
+    HeldCountsAsDamaged,
+    /// Entries wait in the log while many commands wait for a repair.
+    RepairHoldsLog,
 }
+
+/// The defects that the simulation of one tenant's copies finds.
+pub const COPY_DEFECTS: [Defect; 3] = [
+    Defect::CopyNotCompared,
+    Defect::HeldCountsAsDamaged,
+    Defect::RepairHoldsLog,
+];
 
 /// The defects that the simulation of two clusters finds.
 pub const MOVE_DEFECTS: [Defect; 9] = [

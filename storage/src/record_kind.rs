@@ -48,6 +48,9 @@ record_kinds! {
     Quarantine = b'e',
 }
 
+/// The value of a [`RecordKind::Quarantine`] that only a setting has caused. The copy is intact.
+pub const REQUESTED_QUARANTINE: &[u8] = &[1];
+
 impl RecordKind {
     pub(crate) fn of_tag(tag: u8) -> Option<RecordKind> {
         RecordKind::ALL

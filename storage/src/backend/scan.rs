@@ -339,9 +339,13 @@ impl StoreView {
     /// or incomplete. Records that cannot be read count as damage.
     pub fn is_quarantined(&self, tenant: TenantId) -> bool {
         let records = self.meta(&RecordKind::Quarantine.prefix(tenant));
-        !records.is_ok_and(|records| records.is_empty())
-            || matches!(&self.snapshot, Snapshot::Files(_, engine)
-                if engine.damage().iter().any(|damage| damage.tenant == tenant))
+        !records.is_ok_and(|records| records.is_empty()) || self.is_damaged(tenant)
+    }
+
+    /// Whether the store has found damage in a tenant's segments.
+    pub fn is_damaged(&self, tenant: TenantId) -> bool {
+        matches!(&self.snapshot, Snapshot::Files(_, engine)
+            if engine.damage().iter().any(|damage| damage.tenant == tenant))
     }
 
     /// The tenants that have rows, in order of their ids.

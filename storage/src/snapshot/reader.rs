@@ -2,8 +2,9 @@
 
 use super::{BLOCK_PAYLOAD_BYTES, MAGIC, TAG_END, TAG_META, TAG_ROW, VERSION};
 use crate::{
-    RecordKind,
+    REQUESTED_QUARANTINE, RecordKind,
     backend::{ReadError, RowScan, StoreView, encode_record},
+    planted::{Defect, is_planted},
     types::{Revision, TenantId},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -27,17 +28,29 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Begins a stream. The rows and queued commands of a tenant in quarantine are left out. Its
-    /// quarantine record gets an empty value, which tells the receiver that they are missing.
+    /// Begins a stream. The rows and queued commands of a tenant in quarantine are left out, unless
+    /// only a setting holds it back. Its quarantine record then gets an empty value, which tells
+    /// the receiver that they are missing.
     ///
     /// # Errors
     /// [`ReadError`] if the tenants or state records cannot be read.
     pub fn new(view: StoreView, cluster_id: u64) -> Result<SnapshotReader, ReadError> {
-        let omitted = view.quarantined_tenants()?;
+        let mut omitted = view.quarantined_tenants()?;
+        for (key, cause) in view.meta(&[RecordKind::Quarantine as u8])? {
+            if let Some((_, tenant)) = RecordKind::of_key(&key)
+                && cause == REQUESTED_QUARANTINE
+                && !view.is_damaged(tenant)
+                && !is_planted(Defect::HeldCountsAsDamaged)
+            {
+                omitted.remove(&tenant);
+            }
+        }
         let (mut tenants, mut meta) = (view.tenants()?, view.meta_without_commands_of(&omitted)?);
         tenants.retain(|tenant| !omitted.contains(&tenant.owner()));
         for (key, value) in &mut meta {
-            if let Some((RecordKind::Quarantine, _)) = RecordKind::of_key(key) {
+            if let Some((RecordKind::Quarantine, tenant)) = RecordKind::of_key(key)
+                && omitted.contains(&tenant)
+            {
                 value.clear();
             }
         }

@@ -6,8 +6,8 @@ use holdfast_auth::{AuthChange, Caller};
 use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::watch::History;
 use holdfast_state::{
-    Command, QuarantineCause, Refusal, Repair, RepairError, RepairedState, Tenant, Tenants,
-    applying_tenant,
+    Command, CopyState, IncomingState, QuarantineCause, Refusal, Repair, RepairError,
+    RepairedState, Tenant, Tenants, applying_tenant,
 };
 use holdfast_storage::backend::IncomingStore;
 use holdfast_storage::lease::Millis;
@@ -104,6 +104,17 @@ impl Group {
             self.tenants().store().incoming_tenant(7).unwrap(),
             SnapshotReader::of_tenant(view, 7, A).unwrap(),
         )
+    }
+
+    fn snapshot_from(&mut self, sender: &mut Group) -> IncomingState {
+        sender.machine().record_quarantines();
+        let reader = SnapshotReader::new(sender.tenants().store().view(), 7).unwrap();
+        let store = receive(self.tenants().store().incoming(None).unwrap(), reader);
+        IncomingState::read(store, self.machine().options(), NOW).unwrap()
+    }
+
+    fn hold(&mut self) {
+        self.machine().quarantine_by_name(vec!["a".to_owned()]);
     }
 
     /// Finishes a repair, and compares the tenant with that of `good`, also after a restart.
@@ -248,16 +259,12 @@ fn a_restart_during_the_replay_applies_each_command_once() {
 #[test]
 fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy() {
     let [mut own, mut receiver, mut good] = [(); 3].map(|()| member());
-    own.machine().quarantine_by_name(vec!["a".to_owned()]);
+    own.a().quarantine.begin(QuarantineCause::Damaged, "test");
     for group in [&mut own, &mut good] {
         group.dispatch(A, &[put("new", 0)]);
     }
-    own.machine().record_quarantines();
-    // `receiver` installs a snapshot of `own`, which omits the quarantined tenant.
-    let reader = SnapshotReader::new(own.tenants().store().view(), 7).unwrap();
-    let snapshot = receive(receiver.tenants().store().incoming(None).unwrap(), reader);
-    let snapshot =
-        holdfast_state::IncomingState::read(snapshot, receiver.machine().options(), NOW).unwrap();
+    // `receiver` installs a snapshot of `own`, which omits the damaged tenant.
+    let snapshot = receiver.snapshot_from(&mut own);
     assert!(snapshot.omitted_copy(&receiver.tenants()).is_some());
     receiver.machine().install_state(snapshot, NOW).unwrap();
     assert!(
@@ -281,6 +288,53 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
         let state = repair.install(&group.copy_from(&good), NOW).unwrap();
         group.finish(repair, state, &good);
     }
+}
+
+#[test]
+fn a_held_tenant_travels_in_a_snapshot_with_its_waiting_commands() {
+    for cause_before in [None, Some(QuarantineCause::Incomplete)] {
+        let [mut sender, mut receiver, mut good] = [(); 3].map(|()| member());
+        sender.hold();
+        // The receiver has already passed the first command that waits on the sender.
+        for group in [&mut sender, &mut receiver, &mut good] {
+            group.dispatch(A, &[put("first", 0)]);
+        }
+        for group in [&mut sender, &mut good] {
+            group.dispatch(A, &[put("second", 0)]);
+        }
+        receiver.hold();
+        if let Some(cause) = cause_before {
+            receiver.a().quarantine.begin(cause, "test");
+        }
+        let snapshot = receiver.snapshot_from(&mut sender);
+        assert!(snapshot.omitted_copy(&receiver.tenants()).is_none());
+        receiver.machine().install_state(snapshot, NOW).unwrap();
+        assert_eq!(receiver.tenants().closed_copies()[&A], CopyState::Held);
+        let tenant = receiver.a();
+        assert!(receiver.machine().begin_repair(&tenant).is_none());
+        drop(tenant);
+
+        receiver.reopen();
+        let repair = receiver.begin();
+        let state = repair.reload(true, NOW).unwrap();
+        receiver.finish(repair, state, &good);
+    }
+}
+
+#[test]
+fn a_snapshot_without_the_tenant_does_not_replace_a_held_copy() {
+    let [mut sender, mut receiver] = [(); 2].map(|()| member());
+    receiver.hold();
+    for group in [&mut sender, &mut receiver] {
+        group.dispatch(A, &[put("waits on the receiver", 0)]);
+    }
+    sender
+        .a()
+        .quarantine
+        .begin(QuarantineCause::Damaged, "test");
+    sender.apply(&put("of default", 0)).unwrap();
+    let snapshot = receiver.snapshot_from(&mut sender);
+    assert!(snapshot.omitted_copy(&receiver.tenants()).is_some());
 }
 
 #[test]

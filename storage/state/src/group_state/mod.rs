@@ -14,7 +14,7 @@ use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::request::response::Refusal;
 use crate::tenant_registry::Registry;
-use crate::tenant_state::quarantine::QuarantineCause;
+use crate::tenant_state::quarantine::{CopyState, QuarantineCause};
 use crate::tenant_state::{Shared, Tenant};
 use crate::transfer::validator::issuers_without_uid;
 use crate::watch::Inbox;
@@ -23,8 +23,9 @@ use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Store;
 use holdfast_storage::level::{LevelError, OLDEST_LEVEL};
+use holdfast_storage::planted::{Defect, is_planted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -88,6 +89,25 @@ impl Tenants {
     pub fn quarantined(&self) -> Vec<Arc<Tenant>> {
         let ids: Vec<TenantId> = self.shared.quarantines.lock().keys().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id)).collect()
+    }
+
+    /// The copies that are in quarantine or damaged. Without `--auto-repair`, a damaged tenant need
+    /// not be in quarantine.
+    pub fn closed_copies(&self) -> BTreeMap<TenantId, CopyState> {
+        let mut closed = BTreeMap::new();
+        for (id, report) in self.shared.quarantines.lock().iter() {
+            if report.cause == QuarantineCause::Requested
+                && !is_planted(Defect::HeldCountsAsDamaged)
+            {
+                closed.insert(*id, CopyState::Held);
+            } else {
+                closed.insert(*id, CopyState::Unusable);
+            }
+        }
+        let damaged = self.store.damage().into_iter();
+        closed.extend(damaged.map(|damage| (damage.tenant, CopyState::Unusable)));
+        closed.retain(|id, _| self.get(*id).is_some());
+        closed
     }
 
     /// Begins a quarantine for each tenant in whose segments the store has found damage.

@@ -13,6 +13,7 @@ use crate::group_state::Tenants;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::records::error::RestoreError;
+use crate::tenant_state::quarantine::{CopyState, QuarantineCause};
 use crate::tenant_state::{Tenant, TenantState};
 use crate::watch::{AuthNotice, Message, PermissionChange};
 use holdfast_storage::backend::{IncomingStore, ReplaceError};
@@ -76,7 +77,8 @@ impl IncomingState {
     }
 
     /// The index of its first queued command, or else of its position. A machine that has reached
-    /// this entry must not install it: a tenant could go back to an earlier revision.
+    /// this entry must not install it: a tenant could go back to an earlier revision. The commands
+    /// of a held tenant do not count, because it stays closed until they are replayed.
     pub fn oldest_index(&self) -> u64 {
         let queued = self
             .state
@@ -88,20 +90,22 @@ impl IncomingState {
         })
     }
 
-    /// Finds a tenant that the sender has omitted because its copy is in quarantine, and whose rows
-    /// in `own` could repair it. Those rows may be the last good copy, so this state must not
-    /// replace them.
+    /// Finds a tenant that the sender has omitted because its copy is unusable, and whose copy in
+    /// `own` could repair it. That may be the last good copy, so this state must not replace it.
     pub fn omitted_copy(&self, own: &Tenants) -> Option<Arc<Tenant>> {
-        let omitted = self.state.tenants.iter();
-        omitted
-            .filter(|(_, stored)| stored.quarantine.is_some())
-            .find_map(|(id, stored)| {
+        let closed = own.closed_copies();
+        self.state.tenants.iter().find_map(|(id, stored)| {
+            let is_omitted = matches!(stored.quarantine, Some((QuarantineCause::Incomplete, _)));
+            let tenant = own.get(*id).filter(|_| is_omitted)?;
+            let could_repair = match closed.get(id).copied().unwrap_or_default() {
                 // At revision 1, a tenant has no rows.
-                let needed = stored.state.mvcc.revision().max(2);
-                own.get(*id).filter(|tenant| {
-                    tenant.revision() >= needed && own.view_for_repair(tenant, 0).is_some()
-                })
-            })
+                CopyState::Serving => tenant.revision() >= stored.state.mvcc.revision().max(2),
+                // Its revision is unknown until its waiting commands are replayed.
+                CopyState::Held => true,
+                CopyState::Unusable => false,
+            };
+            could_repair.then_some(tenant)
+        })
     }
 
     /// The members at that position.
@@ -170,8 +174,10 @@ impl Machine {
         for (id, commands) in queued {
             if let Some(tenant) = tenants.get(id) {
                 backlogs.resume(&tenant, commands, now);
-                self.quarantine_if_named(&tenant);
             }
+        }
+        for tenant in tenants.all() {
+            self.quarantine_if_named(&tenant);
         }
         self.position = position;
         self.tenants
@@ -213,10 +219,14 @@ impl Machine {
             },
         ) in state.tenants
         {
-            let close_if_omitted = |tenant: &Tenant| {
+            let close_if_quarantined = |tenant: &Tenant| {
                 if let Some((cause, reason)) = &quarantine {
-                    tenant.quarantine.begin(*cause, reason);
-                    tenant.quarantine.clear_waiting();
+                    tenant.quarantine.begin_anew(*cause, reason);
+                    if let Err(error) = QueuedCommand::find_waiting(&tenants.store, tenant) {
+                        tenant
+                            .quarantine
+                            .begin(QuarantineCause::Incomplete, &error.redacted());
+                    }
                 }
             };
             gone.retain(|other| *other != id);
@@ -226,7 +236,7 @@ impl Machine {
             let limits = registry.limits_of(id, record, self.options.quota_bytes);
             match tenants.get(id) {
                 Some(tenant) => {
-                    close_if_omitted(&tenant);
+                    close_if_quarantined(&tenant);
                     tenant.set_record(record, &limits);
                     let before = tenant.replace(state);
                     self.executor
@@ -236,7 +246,7 @@ impl Machine {
                 }
                 None => {
                     let tenant = Tenant::new(id, record, &limits, state, &tenants.shared);
-                    close_if_omitted(&tenant);
+                    close_if_quarantined(&tenant);
                     let tenant = Arc::new(tenant);
                     tenants.by_id.write().insert(id, tenant.clone());
                     replaced.push((tenant, None));

@@ -255,7 +255,7 @@ impl Repair {
             .tenant
             .quarantine
             .report()
-            .filter(|report| is_current && report.cause == self.cause);
+            .filter(|report| is_current && report.cause == self.cause && !report.is_held);
         report.map(drop).ok_or(RepairError::Obsolete)
     }
 }
@@ -279,15 +279,9 @@ impl Tenants {
         let _guard = self.applying.read();
         let is_ready = self.store.staged_position().index >= min_index
             && !tenant.lag.is_before(min_index)
-            && !tenant.quarantine.is_active()
+            && !self.closed_copies().contains_key(&tenant.id)
             && self.get(tenant.id).is_some();
-        let is_damaged = || {
-            self.store
-                .damage()
-                .iter()
-                .any(|damage| damage.tenant == tenant.id)
-        };
-        (is_ready && !is_damaged()).then(|| self.store.view())
+        is_ready.then(|| self.store.view())
     }
 }
 
@@ -336,6 +330,10 @@ impl Machine {
         self.backlogs
             .is_blocked
             .store(is_blocked, Ordering::Relaxed);
+        let has_many_waiting = |it: &Arc<Tenant>| it.quarantine.waiting_bytes() > 2_000;
+        if is_planted(Defect::RepairHoldsLog) {
+            return !self.tenants.quarantined().iter().any(has_many_waiting);
+        }
         !is_blocked
     }
 
@@ -350,10 +348,11 @@ impl Machine {
         has_changed
     }
 
-    /// `None` outside a quarantine, and until the tenant's backlog has ended.
+    /// `None` outside a quarantine, while a setting holds the tenant, and until its backlog has
+    /// ended.
     pub fn begin_repair(&mut self, tenant: &Arc<Tenant>) -> Option<Repair> {
         let report = tenant.quarantine.report()?;
-        if tenant.lag.has_backlog() {
+        if report.is_held || tenant.lag.has_backlog() {
             return None;
         }
         Some(Repair {

@@ -188,7 +188,7 @@ impl Content {
             Content::Record(RecordKind::Quarantine) => (
                 "quarantine",
                 [Converted, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
-                "The receiver gets the tenant from another member. The other paths need a good copy.",
+                "The receiver gets a damaged tenant from another member. The other paths need a good copy.",
             ),
         }
     }

@@ -9,7 +9,7 @@ use crate::records::{Records, record_key, with_prefix};
 use crate::request::response::Refusal;
 use crate::tenant_state::lag::CommandPosition;
 use bytes::Bytes;
-use holdfast_storage::{Change, RecordKind, TenantId};
+use holdfast_storage::{Change, REQUESTED_QUARANTINE, RecordKind, TenantId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub enum QuarantineCause {
     Requested,
     /// Some of its rows or records could not be read or written.
     Damaged,
-    /// Its hash differs from that of a majority.
+    /// Its hash differs from that of a majority, or from another member's after a snapshot.
     Diverged,
     /// A snapshot has left it out, or its waiting commands were dropped.
     Incomplete,
@@ -39,14 +39,14 @@ impl QuarantineCause {
         match self {
             Self::Requested => "a setting has requested it",
             Self::Damaged => "its data could not be read or written",
-            Self::Diverged => "its hash differs from that of most members",
+            Self::Diverged => "its hash differs from that of other members",
             Self::Incomplete => "this member lacks rows or commands of it",
         }
     }
 
     fn record(self) -> &'static [u8] {
         match self {
-            Self::Requested => &[1],
+            Self::Requested => REQUESTED_QUARANTINE,
             Self::Damaged => &[2],
             Self::Diverged => &[3],
             Self::Incomplete => &[],
@@ -63,6 +63,18 @@ impl QuarantineCause {
                 .unwrap_or(Self::Incomplete),
         )
     }
+}
+
+/// Whether a member has a copy of a tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CopyState {
+    /// The member serves its copy.
+    #[default]
+    Serving,
+    /// The copy is intact with its waiting commands, but a setting holds it back, or did so.
+    Held,
+    /// The copy is damaged, wrong or incomplete.
+    Unusable,
 }
 
 pub(crate) fn quarantine_key(id: TenantId) -> Bytes {
@@ -161,7 +173,23 @@ impl Quarantine {
 
     /// Closes the tenant at once. Any thread may call this.
     pub fn begin(&self, cause: QuarantineCause, reason: &str) {
+        self.begin_locked(&mut self.all.lock(), cause, reason);
+    }
+
+    /// Like [`Quarantine::begin`] for a new copy, to which an earlier cause does not apply.
+    pub(crate) fn begin_anew(&self, cause: QuarantineCause, reason: &str) {
+        self.clear_waiting();
         let mut all = self.all.lock();
+        all.remove(&self.id);
+        self.begin_locked(&mut all, cause, reason);
+    }
+
+    fn begin_locked(
+        &self,
+        all: &mut BTreeMap<TenantId, QuarantineReport>,
+        cause: QuarantineCause,
+        reason: &str,
+    ) {
         let report = all.entry(self.id).or_insert_with(|| QuarantineReport {
             cause,
             reason: reason.to_owned(),
