@@ -16,6 +16,8 @@ tests:
         values: '0x300'
       - series: 'holdfast_repairs_total{job="holdfast", instance="n1"}'
         values: '0x99 1x200'
+      - series: 'holdfast_hash_mismatches_total{job="holdfast", instance="n1"}'
+        values: '0x300'
       - series: 'etcd_server_has_leader{job="holdfast", instance="n1"}'
         values: '1x300'
       - series: 'etcd_server_leader_changes_seen_total{job="holdfast", instance="n1"}'
@@ -794,6 +796,46 @@ tests:
               description: >-
                 The data of the members differs, so all writes are refused. Find the member that
                 differs, and replace it.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
+
+  - name: hashes differ once, and the copy is repaired
+    interval: 1m
+    input_series:
+      - series: 'holdfast_hash_mismatches_total{job="holdfast", instance="n1"}'
+        values: '0x100 1x1600'
+    alert_rule_test:
+      - alertname: HoldfastDataDamaged
+        eval_time: 1h30m
+        exp_alerts: []
+      - alertname: HoldfastDataDamaged
+        eval_time: 12h
+        exp_alerts:
+          - exp_labels: {severity: warning, cause: hashes_differ, job: holdfast}
+            exp_annotations:
+              summary: The data of members of holdfast has differed.
+              description: >-
+                That means bad memory or a bug, even if the copy is repaired. Search the logs for
+                "data corruption".
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
+      - alertname: HoldfastDataDamaged
+        eval_time: 27h
+        exp_alerts: []
+
+  - name: hashes differ before the first scrape of a new member
+    interval: 1m
+    input_series:
+      - series: 'holdfast_hash_mismatches_total{job="holdfast", instance="n4"}'
+        values: '1x10'
+    alert_rule_test:
+      - alertname: HoldfastDataDamaged
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, cause: hashes_differ, job: holdfast}
+            exp_annotations:
+              summary: The data of members of holdfast has differed.
+              description: >-
+                That means bad memory or a bug, even if the copy is repaired. Search the logs for
+                "data corruption".
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
 
   - name: disk space stays short for one tenant, and is short only briefly for another

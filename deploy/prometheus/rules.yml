@@ -471,6 +471,21 @@ groups:
           summary: 'Repairs on a member of {{ $labels.job }} fail or recur.'
           description: Run "holdfastctl status", and check the member's disk.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
+      - alert: HoldfastDataDamaged
+        # A new member can count a mismatch before its first scrape.
+        expr: >-
+          max by (job) (increase(holdfast_hash_mismatches_total{job="holdfast"}[1d])) > 0
+          or max by (job) (
+            holdfast_hash_mismatches_total{job="holdfast"}
+            unless holdfast_hash_mismatches_total{job="holdfast"} offset 1h
+          ) > 0
+        labels: {severity: warning, cause: hashes_differ}
+        annotations:
+          summary: 'The data of members of {{ $labels.job }} has differed.'
+          description: >-
+            That means bad memory or a bug, even if the copy is repaired. Search the logs for
+            "data corruption".
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
       - alert: HoldfastDataNotVerified
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="not_verified"}) > 0
         for: 1h

@@ -152,7 +152,7 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
             LOG_COMMAND,
         ),
         "no_good_copy" => (
-            "Start all members, without --quarantine-tenants. If that does not help, see:",
+            "Start all members. If that does not help, see:",
             "holdfastctl tenant reset --help",
         ),
         "member_degraded" | "member_unavailable" => (

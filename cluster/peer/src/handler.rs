@@ -127,16 +127,16 @@ pub trait PeerHandler: Send + Sync + 'static {
         &[]
     }
 
-    /// The tenants that this member has no usable copy of.
-    fn quarantines(&self) -> Vec<u32> {
-        Vec::new()
+    /// The tenants that are damaged or in quarantine on this member.
+    fn quarantines(&self) -> holdfast_proto::peer::QuarantinesResponse {
+        Default::default()
     }
 
-    /// Begins the repair of a tenant whose hash differs from that of the members in `_majority`.
+    /// Begins the repair of a tenant whose hash differs from that of a majority.
     ///
     /// # Errors
     /// This member will not repair it.
-    fn repair_diverged(&self, _from: u64, _tenant: u32, _majority: Vec<u64>) -> Result<(), Status> {
+    fn repair_diverged(&self, _from: u64, _tenant: u32) -> Result<(), Status> {
         Err(Status::unimplemented("no repairs"))
     }
 

@@ -70,24 +70,21 @@ async fn fetch(
 }
 
 impl PeerNet {
-    /// Asks a member for the tenants that it has no usable copy of.
+    /// Asks a member for the tenants that are damaged or in quarantine there.
     ///
     /// # Errors
     /// No response within `deadline`, or an error response.
-    pub async fn quarantines(&self, to: u64, deadline: Duration) -> Result<Vec<u32>, CallError> {
+    pub async fn quarantines(
+        &self,
+        to: u64,
+        deadline: Duration,
+    ) -> Result<pb::QuarantinesResponse, CallError> {
         let hello = Some(self.shared.me.hello(to));
-        let response: pb::QuarantinesResponse = self
-            .call(
-                to,
-                "Quarantines",
-                &pb::QuarantinesRequest { hello },
-                deadline,
-            )
-            .await?;
-        Ok(response.tenants)
+        let request = pb::QuarantinesRequest { hello };
+        self.call(to, "Quarantines", &request, deadline).await
     }
 
-    /// Tells a member to repair a tenant from one of the members in `majority`.
+    /// Tells a member to repair a tenant, whose hash differs from that of `majority`.
     ///
     /// # Errors
     /// No response within `deadline`, or the member will not repair it.

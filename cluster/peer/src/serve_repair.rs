@@ -1,6 +1,5 @@
 //! Serves the calls with which another member repairs a tenant.
 
-use super::bounds::MEMBERS_MAX;
 use super::frames::{Body, Frames, respond, unary_response};
 use super::inbound_connection::{InboundConnection, read_single_message};
 use super::snapshot::SnapshotBody;
@@ -21,16 +20,12 @@ pub(super) async fn serve(
         Some("Quarantines") => {
             let message: pb::QuarantinesRequest = read_single_message(frames).await?;
             served.authenticate_hello(message.hello).await?;
-            let tenants = handler.quarantines();
-            Ok(unary_response(&pb::QuarantinesResponse { tenants }))
+            Ok(unary_response(&handler.quarantines()))
         }
         Some("ReportDivergence") => {
             let message: pb::DivergenceRequest = read_single_message(frames).await?;
             let from = served.authenticate_hello(message.hello).await?.from;
-            if !(1..=MEMBERS_MAX).contains(&message.majority.len()) {
-                return Err(Status::invalid_argument("invalid number of members"));
-            }
-            handler.repair_diverged(from, message.tenant, message.majority)?;
+            handler.repair_diverged(from, message.tenant)?;
             Ok(unary_response(&pb::DivergenceResponse {}))
         }
         Some("CopyTenant") => {

@@ -20,7 +20,7 @@ mod replica;
 pub use admission::{LogAdmission, NoteForwarded, security_change};
 pub use applier::{Applier, Observer, to_raft_members};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
-pub use copies::{HashComparison, MemberHash};
+pub use copies::{HashComparison, MemberHash, Removal};
 pub use leases::{LeaseExpiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};
 pub use prune::{PRUNE_BATCH_BYTES, Pruned, prune};

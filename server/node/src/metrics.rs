@@ -237,6 +237,11 @@ fn add_store(sampler: &mut Sampler<Node>) {
         |node| node.cluster.repairs.load(Ordering::Relaxed),
     );
     sampler.counter(
+        "holdfast_hash_mismatches_total",
+        "Comparisons by this member in which the members' hashes of a tenant have differed.",
+        |node| node.cluster.hash_mismatches.load(Ordering::Relaxed),
+    );
+    sampler.counter(
         "holdfast_repair_received_bytes_total",
         "Bytes that repairs have received from other members.",
         |node| node.cluster.repair_bytes.load(Ordering::Relaxed),

@@ -13,7 +13,7 @@ use holdfast_peer::health::Verdict;
 use holdfast_proto::admin as pb;
 use holdfast_replica::moves::MoveProblem;
 use holdfast_runtime::metrics::Registry;
-use holdfast_state::{AlarmKind, Serving, ServingState, Tenant};
+use holdfast_state::{AlarmKind, CopyState, Serving, ServingState, Tenant};
 use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -49,7 +49,7 @@ fn tenant_problem(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::He
     }
 }
 
-/// The tenants among `candidates` of which a verification has found a damaged copy.
+/// The tenants among `candidates` whose copies differ, and are not repaired.
 fn damage(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     let members = node.state.tenants.members();
     let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
@@ -61,25 +61,22 @@ fn damage(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
             .damaged
             .get(&tenant.id)
             .cloned();
-        // Ignore removed members: their damaged copies are gone.
-        let affected: Vec<_> = affected
-            .iter()
-            .flatten()
-            .filter_map(|id| members.get(*id))
-            .collect();
+        // The removal of one suspect ends a finding, because the others may be right.
+        let affected = affected.iter().flatten().map(|id| members.get(*id));
+        let affected = affected.collect::<Option<Vec<_>>>().unwrap_or_default();
         if !affected.is_empty() {
             tenants.push(tenant.name());
             names.extend(affected.iter().map(|member| member.name.clone()));
         }
     }
     let summary = format!(
-        "Data is damaged on member {}",
+        "Data differs, and may be wrong on member {}",
         Vec::from_iter(names).join(", ")
     );
     tenant_problem("damaged", &summary, tenants)
 }
 
-/// The tenants that some members have no usable copy of, and those that no running one has.
+/// The tenants that some members do not serve, and those that no running one has a usable copy of.
 fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
     let members = node.state.tenants.members();
     let running = [node.cluster.net.connected(), vec![node.identity.member]].concat();
@@ -94,14 +91,16 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
             continue;
         };
         if members.iter().all(|member| {
-            affected.contains(&member.id) || !member.is_started() || !running.contains(&member.id)
+            affected.get(&member.id) == Some(&CopyState::Unusable)
+                || !member.is_started()
+                || !running.contains(&member.id)
         }) {
             lost.push(tenant.name());
         } else {
             repairable.push(tenant.name());
             names.extend(
                 affected
-                    .iter()
+                    .keys()
                     .filter_map(|id| Some(members.get(*id)?.name.clone())),
             );
         }

@@ -218,6 +218,14 @@ async fn a_member_with_a_different_value_is_repaired_while_the_tenant_writes() {
         .await
         .unwrap();
     repaired(&cluster, 2, 1).await;
+    // An alert fires although the copy is repaired.
+    let mut mismatches = 0.0;
+    for member in cluster.all() {
+        mismatches += cluster
+            .metric(member, "holdfast_hash_mismatches_total")
+            .await;
+    }
+    assert!(mismatches > 0.0);
     assert_eq!(
         values(&cluster.admin(2).range(get("k")).await.unwrap()),
         ["right"]

@@ -50,6 +50,8 @@ mod start;
 mod store_repair;
 #[cfg(target_os = "linux")]
 mod verdicts;
+#[cfg(feature = "all")]
+mod wrong_values;
 
 use holdfast_harness::{
     cluster::{Cluster, Tenant},

@@ -7,6 +7,8 @@ mod kinds;
 #[cfg(feature = "all")]
 mod moves;
 mod repair;
+#[cfg(feature = "all")]
+mod second_fault;
 
 use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_harness::{eventually, security::holdfastctl};
@@ -54,7 +56,7 @@ fn segment(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) ->
 }
 
 /// Flips one bit of the tenant's last row or header in the files of a member.
-fn flip_last(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) {
+pub(crate) fn flip_last(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) {
     let path = segment(cluster, member, tenant, extension);
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -62,7 +64,7 @@ fn flip_last(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) 
 }
 
 /// How many lines of a member's log have a text.
-fn logged(cluster: &Cluster, member: usize, text: &str) -> usize {
+pub(crate) fn logged(cluster: &Cluster, member: usize, text: &str) -> usize {
     cluster
         .member(member)
         .log()

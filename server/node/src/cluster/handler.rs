@@ -18,7 +18,8 @@ use holdfast_peer::{
 };
 use holdfast_proto::ServerExit;
 use holdfast_proto::peer::{
-    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, UsageResponse,
+    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, QuarantinesResponse,
+    UsageResponse,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_state::{Command, IncomingState, Tenant, caller_from_bytes};
@@ -366,24 +367,18 @@ impl PeerHandler for PeerRequestHandler {
         self.node.setting_digests()
     }
 
-    fn quarantines(&self) -> Vec<u32> {
-        if self.node.raft.status.is_state_lost() {
-            return vec![super::quarantines::ALL_TENANTS];
-        }
-        self.node.unusable_tenants().iter().map(|id| id.0).collect()
+    fn quarantines(&self) -> QuarantinesResponse {
+        self.node.quarantines_response()
     }
 
-    fn repair_diverged(&self, from: u64, tenant: u32, majority: Vec<u64>) -> Result<(), Status> {
-        match from == self.node.raft.status.leader()
-            && self
-                .node
-                .quarantine_diverged(&*self.tenant(tenant)?, majority)
-        {
-            true => Ok(()),
-            false => Err(Status::failed_precondition(
-                "this member does not repair the tenant",
-            )),
+    fn repair_diverged(&self, from: u64, tenant: u32) -> Result<(), Status> {
+        let tenant = self.tenant(tenant)?;
+        if from == self.node.raft.status.leader() && self.node.quarantine_diverged(&tenant) {
+            return Ok(());
         }
+        Err(Status::failed_precondition(
+            "this member does not repair the tenant",
+        ))
     }
 
     fn copy_tenant(

@@ -8,9 +8,10 @@
 use crate::Node;
 use futures::future::join_all;
 use holdfast_config::Profile;
-use holdfast_state::{QuarantineCause, Tenant};
+use holdfast_proto::peer::QuarantinesResponse;
+use holdfast_state::{CopyState, QuarantineCause, Tenant};
 use holdfast_storage::TenantId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,56 +21,75 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_QUARANTINE_INTERVAL: Duration = Duration::from_secs(3);
 /// In a member's list of quarantines, this says that its whole store waits for a repair. No tenant
 /// has this id, because it has the staging bit.
-pub(super) const ALL_TENANTS: u32 = u32::MAX;
+const ALL_TENANTS: u32 = u32::MAX;
 
 impl Node {
-    /// The members that have no usable copy, for each tenant with such a member.
-    pub fn quarantines(&self) -> BTreeMap<TenantId, BTreeSet<u64>> {
+    /// The members that do not serve their copy, for each tenant with such a member.
+    pub fn quarantines(&self) -> BTreeMap<TenantId, BTreeMap<u64, CopyState>> {
         let mut by_member = self.cluster.peer_quarantines.lock().clone();
-        by_member.insert(self.identity.member, self.unusable_tenants());
-        let mut all = BTreeMap::<TenantId, BTreeSet<u64>>::new();
+        by_member.insert(self.identity.member, self.state.tenants.closed_copies());
+        let mut all = BTreeMap::<TenantId, BTreeMap<u64, CopyState>>::new();
         for member in self.state.tenants.members().iter() {
-            for id in by_member.remove(&member.id).unwrap_or_default() {
-                all.entry(id).or_default().insert(member.id);
+            for (id, state) in by_member.remove(&member.id).unwrap_or_default() {
+                all.entry(id).or_default().insert(member.id, state);
             }
         }
         all.retain(|id, _| self.state.tenants.get(*id).is_some());
         all
     }
 
-    /// The connected members that have last reported a usable copy of a tenant.
+    /// The connected members that have last reported to serve a tenant.
     pub fn peers_with_copy(&self, id: TenantId) -> Vec<u64> {
         let (mut peers, known) = (
             self.cluster.net.connected(),
             self.cluster.peer_quarantines.lock(),
         );
-        peers.retain(|peer| known.get(peer).is_some_and(|ids| !ids.contains(&id)));
+        peers.retain(|peer| known.get(peer).is_some_and(|ids| !ids.contains_key(&id)));
         peers
     }
 
-    /// The tenants that are damaged or in quarantine on this member. Without `--auto-repair`, a
-    /// damaged tenant need not be in quarantine.
-    pub(super) fn unusable_tenants(&self) -> BTreeSet<TenantId> {
-        let tenants = &self.state.tenants;
-        let damaged = tenants
-            .store()
-            .damage()
+    /// The reachable members that have an intact copy of a tenant, or have not reported yet.
+    pub(super) fn peers_with_intact_copy(&self, id: TenantId) -> BTreeMap<u64, CopyState> {
+        let (members, mut peers) = (self.state.tenants.members(), self.cluster.net.connected());
+        peers.retain(|peer| {
+            members.get(*peer).is_some_and(|it| it.is_started()) && !self.is_unavailable(*peer)
+        });
+        let known = self.cluster.peer_quarantines.lock();
+        let state_of = |peer| known.get(&peer)?.get(&id).copied();
+        let states = peers
             .into_iter()
-            .map(|damage| damage.tenant);
-        damaged
-            .chain(tenants.quarantined().iter().map(|tenant| tenant.id))
+            .map(|peer| (peer, state_of(peer).unwrap_or_default()));
+        states
+            .filter(|(_, state)| *state != CopyState::Unusable)
             .collect()
     }
 
-    /// Puts a tenant whose hash differs in quarantine, to be repaired from a member of `majority`.
-    /// Returns `false` if this member does not repair such a copy.
-    pub(super) fn quarantine_diverged(&self, tenant: &Tenant, majority: Vec<u64>) -> bool {
-        let will_repair = self.config.auto_repair && self.identity.profile == Profile::Strict;
+    /// This member's response to [`Node::ask_quarantines`].
+    pub(super) fn quarantines_response(&self) -> QuarantinesResponse {
+        let mut response = QuarantinesResponse::default();
+        if self.raft.status.is_state_lost() {
+            response.tenants.push(ALL_TENANTS);
+            return response;
+        }
+        for (id, state) in self.state.tenants.closed_copies() {
+            response.tenants.push(id.0);
+            response
+                .held
+                .extend((state == CopyState::Held).then_some(id.0));
+        }
+        response
+    }
+
+    /// Whether this member repairs a copy whose hash differs.
+    pub(super) fn repairs_divergence(&self) -> bool {
+        self.config.auto_repair && self.identity.profile == Profile::Strict
+    }
+
+    /// Puts a tenant whose hash differs in quarantine. Returns `false` if this member does not
+    /// repair such a copy.
+    pub(super) fn quarantine_diverged(&self, tenant: &Tenant) -> bool {
+        let will_repair = self.repairs_divergence();
         if will_repair {
-            self.cluster
-                .repair_sources
-                .lock()
-                .insert(tenant.id, majority);
             let cause = QuarantineCause::Diverged;
             tenant.quarantine.begin(cause, cause.describe());
         }
@@ -94,7 +114,7 @@ impl Node {
             }
         }
         match member == own_id {
-            true => self.quarantine_diverged(tenant, majority),
+            true => self.quarantine_diverged(tenant),
             false => net
                 .report_divergence(member, tenant.id.0, majority, PEER_TIMEOUT)
                 .await
@@ -124,27 +144,29 @@ impl Node {
         });
     }
 
-    /// The tenants that a member has no usable copy of, if it responds.
+    /// The copies that a member does not serve, if it responds.
     pub(super) async fn ask_quarantines(
         &self,
         peer: u64,
         timeout: Duration,
-    ) -> Option<BTreeSet<TenantId>> {
-        Some(
-            match &self.cluster.net.quarantines(peer, timeout).await.ok()?[..] {
-                [ALL_TENANTS] => self.state.tenants.all().iter().map(|it| it.id).collect(),
-                ids => ids.iter().copied().map(TenantId).collect(),
-            },
-        )
+    ) -> Option<BTreeMap<TenantId, CopyState>> {
+        let mut response = self.cluster.net.quarantines(peer, timeout).await.ok()?;
+        if response.tenants == [ALL_TENANTS] {
+            response.tenants = self.state.tenants.all().iter().map(|it| it.id.0).collect();
+        }
+        let unusable = response.tenants.iter().map(|id| (id, CopyState::Unusable));
+        let held = response.held.iter().map(|id| (id, CopyState::Held));
+        let closed = unusable.chain(held);
+        Some(closed.map(|(id, state)| (TenantId(*id), state)).collect())
     }
 
-    /// How many tenants a member has last reported as unusable.
+    /// How many tenants a member has last reported not to serve.
     pub(super) fn quarantine_count(&self, peer: u64) -> usize {
         self.cluster
             .peer_quarantines
             .lock()
             .get(&peer)
-            .map_or(0, BTreeSet::len)
+            .map_or(0, BTreeMap::len)
     }
 
     /// Transfers the leadership to a healthy member with fewer quarantines, if one of this leader's

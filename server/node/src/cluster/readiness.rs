@@ -24,6 +24,10 @@ pub fn not_ready_reason(node: &Node) -> String {
             false => "waiting for the cluster's data from the leader".to_owned(),
         };
     }
+    if (node.state.default_tenant.quarantine).has_outdated_platform_users() {
+        return "waiting for the repair of the tenant default, which has the platform's users"
+            .to_owned();
+    }
     if node.raft.status.leader() != 0 && awaits_promotion(node) {
         return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
     }

@@ -8,13 +8,14 @@ use super::links::snapshot_pieces;
 use crate::Node;
 use crate::store::STAGED_BYTES_MAX;
 use holdfast_peer::{CallError, SnapshotPieces};
-use holdfast_state::{Machine, Repair, RepairError, RepairedState, Tenant};
+use holdfast_state::{Machine, QuarantineCause, Repair, RepairError, RepairedState, Tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::snapshot::{InstallError, SnapshotReader};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tonic::Status;
@@ -40,6 +41,8 @@ enum RepairAttemptError {
     Receive(#[from] InstallError),
     #[error(transparent)]
     Repair(#[from] RepairError),
+    #[error("{0}")]
+    Unconfirmed(&'static str),
 }
 
 /// When a tenant's next attempt is due.
@@ -54,6 +57,7 @@ pub async fn repair_tenants(node: &Arc<Node>) {
     tokio::join!(
         detect_damage(node),
         repair_with_back_off(node),
+        node.compare_received_copies(),
         node.transfer_leadership_in_quarantine(),
         node.follow_peer_quarantines()
     );
@@ -84,6 +88,7 @@ async fn detect_damage(node: &Arc<Node>) {
 /// Attempts the repair of each tenant in quarantine, with a back-off for each.
 async fn repair_with_back_off(node: &Arc<Node>) {
     let mut back_offs = BTreeMap::<TenantId, BackOff>::new();
+    node.wait_for_peers().await;
     loop {
         sleep(POLL_INTERVAL).await;
         let quarantined = node.state.tenants.quarantined();
@@ -126,16 +131,8 @@ impl Node {
     /// any.
     fn try_repair(&self, tenant: &Arc<Tenant>) -> bool {
         let (name, started_at) = (tenant.name(), Instant::now());
-        // A *held* quarantine (`--quarantine-tenants`) is not repaired.
-        if tenant
-            .quarantine
-            .report()
-            .is_none_or(|report| report.is_held)
-        {
-            return false;
-        }
         self.review_quarantines();
-        let (sources, mut failures) = (self.repair_sources(tenant.id), BTreeMap::new());
+        let (sources, mut failures) = (self.repair_sources(tenant), BTreeMap::new());
         // As a last resort, accept a copy that is behind. A member that lags may have the last good
         // copy, and cannot catch up before this repair.
         let lagging = self
@@ -189,13 +186,16 @@ impl Node {
     }
 
     /// The members whose copies to try, the best first and this member last.
-    fn repair_sources(&self, id: TenantId) -> Vec<u64> {
-        let (mut sources, preferred) = (self.cluster.net.connected(), self.peers_with_copy(id));
-        if let Some(majority) = self.cluster.repair_sources.lock().get(&id) {
-            sources.retain(|source| majority.contains(source));
-        }
-        // A member that needs a snapshot cannot reach the position of a copy.
-        if !self.config.auto_repair || self.state.backlogs.needs_snapshot() {
+    fn repair_sources(&self, tenant: &Tenant) -> Vec<u64> {
+        let mut sources = self.cluster.net.connected();
+        let preferred = self.peers_with_copy(tenant.id);
+        let cause = tenant.quarantine.report().map(|report| report.cause);
+        // A copy that was only held back needs no other. A member that needs a snapshot cannot
+        // reach the position of a copy.
+        if !self.config.auto_repair
+            || cause == Some(QuarantineCause::Requested)
+            || self.state.backlogs.needs_snapshot()
+        {
             sources.clear();
         }
         // Prefer followers, because load on the leader slows all tenants.
@@ -229,7 +229,11 @@ impl Node {
         self.raft
             .group
             .with_machine(|applier| applier.finish_repair(repair, &state))?;
-        self.cluster.repair_sources.lock().remove(&repair.tenant.id);
+        self.cluster
+            .findings
+            .lock()
+            .damaged
+            .remove(&repair.tenant.id);
         self.state
             .observer
             .clone()
@@ -262,7 +266,11 @@ impl Node {
             installer.push(&piece)?;
             next = pieces.next_piece()?;
         }
-        let (copy, received_at) = (installer.finish()?, Instant::now());
+        let copy = installer.finish()?;
+        // Compare after the transfer, so that the hashes cover all that the copy has.
+        let confirmed = Handle::current().block_on(self.confirm_copy(&repair.tenant, source));
+        confirmed.map_err(RepairAttemptError::Unconfirmed)?;
+        let received_at = Instant::now();
         // The copy may be ahead of this member, which must first reach the same log position.
         while store.staged_position().index < copy.info.position.index
             && received_at.elapsed() < CATCH_UP_TIMEOUT
@@ -293,8 +301,10 @@ impl Node {
     ) -> Result<SnapshotPieces, Status> {
         let (started_at, id, cluster) = (Instant::now(), tenant.id, self.identity.cluster);
         loop {
-            if self.unusable_tenants().contains(&id) {
-                return Err(Status::failed_precondition("it has no usable copy either"));
+            if self.state.tenants.closed_copies().contains_key(&id) {
+                return Err(Status::failed_precondition(
+                    "it does not serve the tenant either",
+                ));
             }
             if let Some(view) = self.state.tenants.view_for_repair(tenant, min_index) {
                 self.cluster

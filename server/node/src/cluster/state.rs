@@ -7,7 +7,7 @@ use holdfast_certs::PeerTls;
 use holdfast_peer::health::Verdict;
 use holdfast_peer::{PeerAddress, PeerNet};
 use holdfast_proto::peer::SettingDigest;
-use holdfast_state::{MachineOptions, Membership};
+use holdfast_state::{CopyState, MachineOptions, Membership};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -47,10 +47,12 @@ pub struct Cluster {
     pub findings: Mutex<HealthFindings>,
     /// The tenants in quarantine on this member. A poll updates it shortly after each change.
     pub quarantined: watch::Sender<BTreeSet<TenantId>>,
-    /// The tenants that each other member has no usable copy of, as of its last response.
-    pub(super) peer_quarantines: Mutex<BTreeMap<u64, BTreeSet<TenantId>>>,
-    /// For each tenant whose hash differs here, the members with the majority's hash.
-    pub(super) repair_sources: Mutex<BTreeMap<TenantId, Vec<u64>>>,
+    /// The copies that each other member does not serve, as of its last response.
+    pub(super) peer_quarantines: Mutex<BTreeMap<u64, BTreeMap<TenantId, CopyState>>>,
+    /// The number of installed snapshots whose tenants were compared with the other members'.
+    pub(super) compared_snapshots: AtomicU64,
+    /// The number of comparisons in which the hashes of a tenant have differed.
+    pub hash_mismatches: AtomicU64,
     /// The number of quarantines that repairs have ended.
     pub repairs: AtomicU64,
     /// The bytes that repairs have received.
@@ -110,7 +112,8 @@ impl Cluster {
             findings: Mutex::default(),
             quarantined: watch::Sender::default(),
             peer_quarantines: Mutex::default(),
-            repair_sources: Mutex::default(),
+            compared_snapshots: AtomicU64::new(0),
+            hash_mismatches: AtomicU64::new(0),
             repairs: AtomicU64::new(0),
             repair_bytes: AtomicU64::new(0),
             verifying: tokio::sync::Semaphore::new(1),
@@ -158,8 +161,8 @@ pub struct HealthFindings {
     pub verified_at: Option<Instant>,
     /// Why the last verification was incomplete.
     pub verification_failure: Option<String>,
-    /// The members whose copy of a tenant differs or cannot be read, without a quarantine, until
-    /// the tenant is verified again. Unlike an alarm, the tenant can neither raise nor clear this.
+    /// The members whose copy of a tenant may be wrong and is not repaired, until the tenant is
+    /// verified again. Unlike an alarm, the tenant can neither raise nor clear this.
     pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
     /// The age of the continuous backup, if this member leads and knows a complete one.
     pub backup_age: Option<Duration>,

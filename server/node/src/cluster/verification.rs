@@ -75,7 +75,7 @@ impl Node {
 
     /// Continues the verification at a log index. Returns `None` if more steps are needed.
     pub(super) async fn verify_step(&self, index: u64) -> Result<Option<VerifiedTenants>, Status> {
-        if self.raft.status.applied() < index {
+        if self.raft.status.applied() < index || self.has_uncompared_snapshot() {
             return Ok(None);
         }
         let Some(verification) = self
@@ -108,28 +108,6 @@ impl Node {
                 .map(|(id, hash)| (id.0, hash.ok()))
                 .collect(),
         ))
-    }
-
-    fn record_damage(&self, id: TenantId, member: u64, reason: &str) {
-        let Some(tenant) = self.state.tenants.get(id) else {
-            return;
-        };
-        if self
-            .cluster
-            .findings
-            .lock()
-            .damaged
-            .entry(id)
-            .or_default()
-            .insert(member)
-        {
-            tracing::error!(
-                tenant = %tenant.name(),
-                member = format!("{member:x}"),
-                reason,
-                "data corruption: a member's copy of a tenant is damaged, and is not repaired automatically"
-            );
-        }
     }
 
     /// Asks a member for steps until it has read the batch.
@@ -263,6 +241,9 @@ impl Node {
             voters,
         };
         let suspects = comparison.suspects();
+        if !suspects.is_empty() {
+            self.report_mismatch(&tenant, &comparison);
+        }
         // A copy that differs from a majority is repaired if possible. Otherwise raise the alarm.
         for &member in &suspects {
             if let Some(majority) = comparison.majority()
@@ -270,7 +251,7 @@ impl Node {
             {
                 continue;
             }
-            self.record_damage(id, member, "its hash differs from the other members");
+            self.record_damage(&tenant, &comparison);
             let command = Command::RaiseAlarm(Alarm {
                 member,
                 kind: AlarmKind::Corrupt,
