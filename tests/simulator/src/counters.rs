@@ -53,6 +53,10 @@ counters! {
     repairs_killed,
     /// Waiting commands that repairs have applied from the store.
     commands_replayed,
+    /// Values that a member has stored wrongly, with a valid checksum.
+    wrong_values,
+    /// Copies that a repair has not installed, because another member's hash differed.
+    copies_disputed,
     /// Indexes that were unloaded.
     indexes_unloaded,
     /// Proposals on a follower.

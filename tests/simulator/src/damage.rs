@@ -81,6 +81,10 @@ impl World {
                 let is_done = disk.damage(tenants.store(), tenant.id, |_| self.random.percent(50));
                 self.oracle().counters.damages += u64::from(is_done);
             }
+            // As after a start with `--quarantine-tenants`.
+            if may_damage && self.random.percent(3) {
+                tenant.quarantine.begin(QuarantineCause::Requested, "held");
+            }
             // Otherwise the damage is detected later, by a command or when the index is loaded.
             if (self.faults_ended || self.random.percent(15))
                 && let Err(error) = tenants.store().scrub(tenant.id)
@@ -106,9 +110,13 @@ impl World {
             return None;
         }
         let repair = machine.begin_repair(&tenant)?;
+        let step = match repair.reload(true, process.clock()) {
+            Ok(state) => Step::Installed(state),
+            Err(_) => Step::Started,
+        };
         Some(RepairAttempt {
             repair,
-            step: Step::Started,
+            step,
             term: process.replica.core.status().term(),
             compacted: self.oracle().neighbours.compacted(tenant.id),
         })

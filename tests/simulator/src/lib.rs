@@ -11,6 +11,7 @@
 //! * The seed determines everything: the same seed, build and number of steps give the same run.
 //!   [`run`] executes one.
 //! * [`fleet`] simulates two clusters that move a tenant.
+//! * [`copies`] simulates the repairs of one tenant, with wrong values and silent members.
 //!
 //! A member is addressed either by its Raft ID (`id`) or by its position in `World::nodes`
 //! (`slot`). A `Node` is what survives a crash, such as the disks; a `Process` is one run of it.
@@ -18,6 +19,7 @@
 //! are ignored.
 
 mod clients;
+pub mod copies;
 mod counters;
 mod damage;
 mod death;

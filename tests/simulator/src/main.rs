@@ -6,7 +6,7 @@
     reason = "a command line tool speaks on both"
 )]
 
-use holdfast_simulator::{Counters, Report, fleet, run};
+use holdfast_simulator::{Counters, Report, copies, fleet, run};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -20,6 +20,7 @@ holdfast-simulator: a cluster in one thread, from one seed
   --steps N           events of a run before it settles (default 2000)
   --jobs N            threads (default 1)
   --fleet             two clusters that move a tenant, instead of one
+  --copies            the repairs of one tenant, instead of a cluster
   --trace             with --seed: tell what happens
   --keep-going        with --seeds: go on after a violation
 ";
@@ -61,6 +62,7 @@ fn parse() -> Result<Arguments, String> {
             "--steps" => arguments.steps = parse_number(&number()?)?,
             "--jobs" => arguments.jobs = parse_number(&number()?)?.clamp(1, 256) as usize,
             "--fleet" => arguments.run = fleet::run,
+            "--copies" => arguments.run = copies::run,
             "--trace" => arguments.trace = true,
             "--keep-going" => arguments.keep_going = true,
             "--help" | "-h" => return Err(String::new()),

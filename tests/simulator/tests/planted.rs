@@ -1,8 +1,8 @@
 //! Enables each known defect and checks that the simulator detects it:
 //! `cargo xtask suite planted --only simulator`.
 
-use holdfast_simulator::{fleet, run};
-use holdfast_storage::planted::{DEFECTS, Defect, MOVE_DEFECTS, plant};
+use holdfast_simulator::{copies, fleet, run};
+use holdfast_storage::planted::{COPY_DEFECTS, DEFECTS, Defect, MOVE_DEFECTS, plant};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,6 +14,8 @@ const STEPS: u64 = 2_000;
 fn violation(seed: u64, defect: Defect, is_planted: bool) -> Option<String> {
     let run = if MOVE_DEFECTS.contains(&defect) {
         fleet::run
+    } else if COPY_DEFECTS.contains(&defect) {
+        copies::run
     } else {
         run
     };
@@ -42,6 +44,11 @@ fn every_planted_defect_is_found() {
 #[test]
 fn every_planted_defect_of_a_move_is_found() {
     find_all(&MOVE_DEFECTS);
+}
+
+#[test]
+fn every_planted_defect_of_a_repair_is_found() {
+    find_all(&COPY_DEFECTS);
 }
 
 fn find_all(defects: &[Defect]) {

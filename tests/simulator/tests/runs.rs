@@ -1,7 +1,7 @@
 //! Runs a fixed number of seeds in each build. To run many more, use `cargo run -p
 //! holdfast-simulator --release -- --seeds 0..20000`.
 
-use holdfast_simulator::{Counters, fleet, run};
+use holdfast_simulator::{Counters, copies, fleet, run};
 
 /// Seeds that found a defect in the past. 9564: the only voter stepped down with a full log, and
 /// campaigned with an entry that was not on its disk. 4618: a snapshot and unsynced entries came
@@ -79,4 +79,22 @@ fn no_seed_of_two_clusters_violates_anything() {
         fleet::run(1, 2_000, false).counters,
         fleet::run(1, 2_000, false).counters
     );
+}
+
+#[test]
+fn no_seed_destroys_the_last_right_copy_or_holds_up_the_log() {
+    let mut total = Counters::default();
+    for seed in 0..quick_or_full(300, 10_000) {
+        let report = copies::run(seed, 2_000, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        total.add(&report.counters);
+    }
+    let reached = [
+        total.repairs,
+        total.wrong_values,
+        total.copies_disputed,
+        total.snapshots_installed,
+        total.member_changes,
+    ];
+    assert!(reached.iter().all(|count| *count > 0), "{total:?}");
 }
