@@ -38,6 +38,12 @@ impl Peer {
             is_gone,
         }
     }
+
+    /// Its report, unless that is too old to show a fault that has hit all members.
+    fn recent_report(&self) -> Option<HealthReport> {
+        self.report
+            .filter(|_| self.round_trip.stalled_rounds < REPORT_ROUNDS)
+    }
 }
 
 /// The measurements of one round.
@@ -143,8 +149,9 @@ impl HealthEvaluator {
     pub fn evaluate(&mut self, round: &Round) -> (Verdict, HealthReport) {
         self.record(round);
         // After a fault, the member stays degraded for a while, but only if a majority can serve
-        // without it.
-        let may_be_healthy = |peer: &Peer| peer.report.is_none_or(|it| !it.is_sick);
+        // without it. As in `current_fault`, a silent peer counts only while reads are stuck.
+        let is_read_stuck = round.read.stalled_rounds > 0;
+        let may_be_healthy = |peer: &Peer| peer.report.map_or(is_read_stuck, |it| !it.is_sick);
         let is_recovering = self.now < self.sick_until && round.has_majority(may_be_healthy);
         self.verdict = match (self.current_fault(round), self.verdict.cause()) {
             (Some(verdict), _) => {
@@ -228,11 +235,16 @@ impl HealthEvaluator {
             peer.report
                 .map_or(peer.round_trip.stalled_rounds > 0, |it| !it.has_stalled)
         };
+        // A member that still reads is part of a majority, so a silent peer serves no client. A
+        // hung disk then counts only if the peers report that they serve.
+        let serves = |peer: &Peer| peer.recent_report().is_some_and(|it| !it.has_stalled);
         // A read that only waits behind entries is overload, unless the member is catching up.
         let is_overloaded = self.now < self.progressed_at + u64::from(REPORT_ROUNDS)
             && !self.verdict.is_unavailable();
         let cannot_read = round.read.stalled_rounds >= VERDICT_ROUNDS && !is_overloaded;
-        if (cannot_read || round.has_hung_disk()) && round.has_majority(may_serve) {
+        if (cannot_read && round.has_majority(may_serve))
+            || (round.has_hung_disk() && round.has_majority(serves))
+        {
             return Some(Verdict::Unavailable(round.cause_of_stall()));
         }
         // A bad link to the leader counts for this member only if the leader's other links are
@@ -259,12 +271,8 @@ impl HealthEvaluator {
 
 /// Whether `peer` is healthy, and reports a delay below `delay / DEGRADED_RATIO`.
 fn is_much_faster(peer: &Peer, delay: Duration) -> bool {
-    if peer.round_trip.stalled_rounds >= REPORT_ROUNDS {
-        // Its report is too old to show a fault that has hit all members.
-        return false;
-    }
     let reported = peer
-        .report
+        .recent_report()
         .filter(|it| !it.is_sick)
         .and_then(|it| it.delay_ms);
     reported.is_some_and(|millis| Duration::from_millis(millis) < delay / DEGRADED_RATIO)

@@ -85,11 +85,11 @@ impl TransferPolicy {
         }
         // Any other transfer needs a healthy candidate, and no recent transfer for health by any
         // voter.
-        let mut reports = voters.iter().filter_map(|peer| peer.report);
+        let reports = || voters.iter().filter_map(|peer| peer.report);
         if candidate.is_sick
             || candidate.has_stalled
             || self.until_quiet > 0
-            || reports.any(|it| it.has_transferred)
+            || reports().any(|it| it.has_transferred)
         {
             return None;
         }
@@ -97,8 +97,9 @@ impl TransferPolicy {
             return Some(TransferReason::Health);
         }
         // A new leader waits: the member with the higher priority may have handed over in order to
-        // shut down.
+        // shut down. A voter with a hung disk responds to heartbeats, but cannot vote.
         let is_due = candidate.is_quiet
+            && !reports().any(|it| it.has_stalled)
             && self.rounds_as_leader > RECOVERY_ROUNDS
             && self.until_priority == 0;
         (is_due && candidate.priority > self.priority).then_some(TransferReason::Priority)

@@ -193,6 +193,52 @@ fn a_stalled_member_is_unavailable_only_if_others_may_serve() {
     );
 }
 
+/// Member 3 falls silent in round 1, and the others keep its last report for some rounds.
+fn silence_member_3(number: u32, round: &mut Round) {
+    for peer in round.voters.iter_mut().filter(|peer| peer.id == 3) {
+        *peer = Peer::new(3, hung(number), peer.report, false);
+    }
+}
+
+#[test]
+fn a_member_that_still_reads_keeps_its_clients_if_its_disk_hangs_and_a_peer_is_silent() {
+    // The leader or a follower; the disk hangs before the silence, with it, or after it.
+    for member in [1, 2] {
+        for hangs_after in 0..10 {
+            let mut cluster = Cluster::of(&[0; 3]);
+            cluster.run(40, |me, number, round| {
+                silence_member_3(number.saturating_sub(2), round);
+                if me == member {
+                    round.log_disk = hung(number.saturating_sub(hangs_after));
+                }
+            });
+            assert_eq!((cluster.max_sick, cluster.transfers), (0, 0));
+        }
+    }
+}
+
+#[test]
+fn a_recovering_member_takes_clients_again_when_a_peer_falls_silent() {
+    let mut cluster = Cluster::of(&[0; 3]);
+    cluster.run(WINDOW_ROUNDS, |me, _, round| {
+        round.log_disk = took(if me == 2 { 300 } else { 1 })
+    });
+    assert_eq!(cluster.verdicts[1], Verdict::Degraded(Cause::LogDisk));
+    cluster.run(VERDICT_ROUNDS, |_, number, round| {
+        silence_member_3(number, round)
+    });
+    assert_eq!(cluster.verdicts[1], HEALTHY);
+}
+
+#[test]
+fn a_priority_moves_no_leadership_while_the_election_would_need_a_hung_disk() {
+    let mut cluster = Cluster::of(&[0, 1, 0]);
+    cluster.run(QUIET_ROUNDS, |me, number, round| {
+        round.log_disk = hung(if me == 2 { 0 } else { number })
+    });
+    assert_eq!(cluster.transfers, 0);
+}
+
 #[test]
 fn a_degraded_member_takes_clients_again_when_the_majority_needs_it() {
     let mut cluster = Cluster::of(&[0; 3]);
