@@ -84,6 +84,8 @@ pub enum Defect {
     CheckpointAheadOfLog,
     /// A read joins a ReadIndex round that began before it arrived.
     ReadJoinsEarlierRound,
+    /// A leader gives up the leadership although the others have no majority without it.
+    HandOverWithoutMajority,
     /// A move fences its source before the source's backup has the move.
     FenceBeforeBackup,
     /// A restore leaves the source of a running move unfenced.
@@ -131,7 +133,7 @@ pub const MOVE_DEFECTS: [Defect; 9] = [
 ];
 
 /// The defects that the simulation of one cluster finds.
-pub const DEFECTS: [Defect; 39] = [
+pub const DEFECTS: [Defect; 40] = [
     Defect::SyncSkipped,
     Defect::VoteNotKept,
     Defect::TermNotKept,
@@ -171,6 +173,7 @@ pub const DEFECTS: [Defect; 39] = [
     Defect::LeaderCountsUnsynced,
     Defect::CheckpointAheadOfLog,
     Defect::ReadJoinsEarlierRound,
+    Defect::HandOverWithoutMajority,
 ];
 
 #[cfg(feature = "planted")]

@@ -203,6 +203,8 @@ pub struct Progress {
     pub is_learner: bool,
     /// Whether it reported that its disks have no room for new client data.
     pub is_disk_low: bool,
+    /// Whether it has a majority without the leader, as [`crate::Core::hand_over`] requires.
+    pub can_take_over: bool,
 }
 
 /// The outcomes of commands and reads.

@@ -15,6 +15,7 @@ pub struct Status {
     pub(crate) leads: AtomicBool,
     pub(crate) leads_alone: AtomicBool,
     pub(crate) disk_full: AtomicBool,
+    pub(crate) is_paused: AtomicBool,
     pub(crate) removed: AtomicBool,
     pub(crate) is_state_lost: AtomicBool,
     pub(crate) leader_changes: AtomicU64,
@@ -81,9 +82,13 @@ impl Status {
     pub fn leads_alone(&self) -> bool {
         self.leads_alone.load(Ordering::Acquire)
     }
-    /// Whether the log's disk is full, so that the member takes no part until there is room.
+    /// Whether the log's disk is full, so that the member accepts no writes until there is room.
     pub fn disk_full(&self) -> bool {
         self.disk_full.load(Ordering::Relaxed)
+    }
+    /// Whether the member takes no part in raft, because its log's disk is full.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
     }
     /// Whether this member was removed from the group.
     pub fn removed(&self) -> bool {

@@ -11,7 +11,8 @@ use holdfast_harness::{
     holdfast_only, rss_bytes, server_binary, soon, watch_key,
     wire::{get, put},
 };
-use std::time::Duration;
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::{net::TcpStream, time::sleep};
 
@@ -248,6 +249,63 @@ async fn no_member_is_degraded_if_all_have_the_same_fault() {
     }
     sleep(OBSERVATION_PERIOD).await;
     assert_all_stayed_healthy(&cluster).await;
+}
+
+/// An election would need the leader's disk, but reads and renewals do not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for verdicts that must not come"]
+async fn reads_and_renewals_go_on_if_a_member_is_silent_and_the_leader_has_slow_syncs() {
+    holdfast_only!();
+    let (disks, mut cluster) = start(3, ClusterOptions::new().flag(REFUSE_CLIENTS_FLAG)).await;
+    let lease = LeaseGrantRequest { ttl: 600, id: 1 };
+    cluster.raw(0).grant(lease).await.unwrap();
+    let _watches = watch_all(&cluster).await;
+    // As after a power loss, the member's connections stay open.
+    cluster.pause(2);
+    for fault in [
+        Fault::slow_sync("", Duration::from_secs(4)),
+        Fault::hung_sync(""),
+    ] {
+        disks[0].inject(&fault);
+        let started_at = Instant::now();
+        while started_at.elapsed() < OBSERVATION_PERIOD {
+            for member in [0, 1] {
+                let client = cluster.raw(member);
+                soon("a read", client.range(get("k"))).await.unwrap();
+                assert_eq!(soon("a renewal", client.keep_alive(1)).await.unwrap(), 600);
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+        assert_all_stayed_healthy(&cluster).await;
+        disks[0].heal();
+    }
+
+    // The leader hands over as soon as the others have a majority without it.
+    disks[0].inject(&Fault::hung_sync(""));
+    cluster.resume(2);
+    wait_leader(&cluster, |leader| leader != 0).await;
+    disks[0].heal();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for a transfer"]
+async fn a_leader_with_a_quarantine_hands_over_only_when_a_silent_member_is_back() {
+    holdfast_only!();
+    let (_disks, mut cluster) = start(3, ClusterOptions::new()).await;
+    cluster.terminate(1);
+    cluster.restart_with(1, "--quarantine-tenants=inside");
+    cluster.pause(2);
+    // The leader counts a member as silent after half an election timeout.
+    sleep(Duration::from_secs(2)).await;
+    cluster.lead(1).await;
+    let log = cluster.member(1).log();
+    eventually(PATIENCE, "a refused transfer", async || {
+        log.contains("keeping the leadership").then_some(())
+    })
+    .await;
+    assert_eq!(cluster.leader().await, 1);
+    cluster.resume(2);
+    wait_leader(&cluster, |leader| leader != 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

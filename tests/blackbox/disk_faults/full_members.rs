@@ -41,6 +41,28 @@ async fn start() -> (Vec<FaultDisk>, Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
+async fn a_leader_with_a_nearly_full_disk_hands_over_only_when_a_silent_member_is_back() {
+    let (disks, mut cluster) = start().await;
+    cluster.lead(0).await;
+    cluster.pause(2);
+    // The leader counts a member as silent after half an election timeout.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    disks[0].set_capacity(disks[0].used() + ROOM_BYTES);
+    let log = cluster.member(0).log();
+    eventually(PATIENCE, "a refused transfer", async || {
+        log.contains("keeping the leadership").then_some(())
+    })
+    .await;
+    assert_eq!(cluster.leader().await, 0);
+    cluster.resume(2);
+    eventually(PATIENCE, "another member leads", async || {
+        (cluster.leader().await != 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
 async fn writes_continue_while_a_majority_has_free_disk_space() {
     let (disks, cluster) = start().await;
     let leader = cluster.leader().await;

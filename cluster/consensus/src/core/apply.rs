@@ -129,7 +129,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     pub fn has_entries_to_apply(&self) -> bool {
         let ApplyProgress { blocked_by, .. } = &self.applying;
         self.applying.has_postponed()
-            && !self.status.disk_full()
+            && !self.status.is_paused()
             && !self.status.is_state_lost()
             && self.writes.synced.commit >= self.writes.needed_commit
             && blocked_by

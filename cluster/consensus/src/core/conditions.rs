@@ -63,22 +63,19 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     fn update_write_limits(&mut self) {
         let own = self.status.condition();
         let (me, members) = (self.options.member, &self.members);
-        let others = &mut self.conditions.others;
-        others.retain(|member, _| members.contains(*member));
-        let oldest_valid_tick = self
-            .now
-            .saturating_sub(SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64);
+        let is_member = |member: &u64, _: &mut _| members.contains(*member);
+        self.conditions.others.retain(is_member);
+        let others = &self.conditions.others;
         let (mut lowest, mut limits) = (u64::MAX, Vec::new());
         for voter in &members.voters {
-            let (condition, reported_at) = match others.get(voter) {
-                _ if *voter == me => (own, self.now),
-                Some(report) => *report,
-                // After startup, members without a report count as if they had reported at tick 0.
-                None => (Condition::default(), 0),
+            let condition = match others.get(voter) {
+                _ if *voter == me => own,
+                Some((condition, _)) => *condition,
+                None => Condition::default(),
             };
             lowest = lowest.min(condition.tenant_bytes_max);
             // An unreachable member does not count as having room.
-            if reported_at >= oldest_valid_tick {
+            if self.is_in_contact_with(*voter) {
                 limits.push(condition.tenant_bytes_max);
             }
         }
@@ -98,6 +95,14 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         // disk.
         status.tenant_bytes_max.set(quorum_limit.unwrap_or(lowest));
         status.write_rate.store(write_rate, Ordering::Relaxed);
+    }
+
+    /// Whether a member is this one, or has reported recently. After startup, members without a
+    /// report count as if they had reported at tick 0.
+    pub(super) fn is_in_contact_with(&self, member: u64) -> bool {
+        let reported_at = self.conditions.others.get(&member).map_or(0, |(_, at)| *at);
+        let silence_ticks_max = SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
+        member == self.options.member || self.now <= reported_at + silence_ticks_max
     }
 
     /// Whether a member's disks were low in its last report.

@@ -31,7 +31,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             });
         }
         self.check_history()?;
-        if self.status.disk_full() {
+        self.pause_if_full();
+        if self.status.is_paused() {
             // These proposals were accepted just before the disk filled up.
             self.fail_in_flight(Failure::DiskFull, io.done);
             return Ok(());
@@ -140,9 +141,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Puts one of raft's messages into the outbox.
-    pub(super) fn push_to_outbox(&mut self, message: Message) {
+    pub(super) fn push_to_outbox(&mut self, mut message: Message) {
         if self.is_obsolete(&message) {
             return;
+        }
+        if message.msg_type == MessageType::MsgHeartbeatResponse {
+            self.complete_heartbeat_response(&mut message);
         }
         let to = message.to;
         if message.msg_type != MessageType::MsgSnapshot {

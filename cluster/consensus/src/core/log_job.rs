@@ -75,6 +75,8 @@ pub(super) struct LogWrites {
     /// On a leader: the tick at which a quorum of followers committed an entry that this member has
     /// not synced yet.
     pub(super) overtaken_at: Option<u64>,
+    /// On a leader whose sync hangs: the tick at which it began to transfer the leadership.
+    pub(super) handed_over_at: Option<u64>,
     /// The last tick at which this member did not lead.
     pub(super) followed_at: u64,
 }

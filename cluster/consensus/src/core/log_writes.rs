@@ -8,7 +8,8 @@
 //! messages are sent at once, so a slow disk delays neither heartbeats nor reads.
 //!
 //! While its disk is full, or has hung for very long, a member is *suspended*: it takes no part in
-//! raft until a write succeeds.
+//! raft until a write succeeds. A leader with a full disk first waits until another member can take
+//! over (`succession.rs`).
 
 use super::log_job::{Append, LogJob};
 use super::{Core, encoded};
@@ -151,6 +152,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     fn finish_append(&mut self, append: &Append, is_synced: bool) {
         self.observer.appended(append.bytes);
+        self.status.is_paused.store(false, Ordering::Relaxed);
         if self.status.disk_full.swap(false, Ordering::Relaxed) {
             tracing::info!(
                 "the raft log's disk has room again: this member accepts writes and votes again"
@@ -177,12 +179,27 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.node.on_persist_ready(round);
     }
 
-    /// Suspends this member after its disk has filled up, until a retry of the write succeeds.
+    /// Refuses writes after the disk has filled up, until a retry of the write succeeds.
     fn wait_for_space(&mut self, error: &LogError, done: &mut Completed<M>) {
         if self.status.disk_full.swap(true, Ordering::Relaxed) {
             return;
         }
         tracing::error!(%error, "the raft log's disk is full: this member accepts no writes until there is room");
+        self.pause_if_full();
+        self.fail_in_flight(Failure::DiskFilled, done);
+    }
+
+    /// Suspends a member whose disk is full. A leader goes on while no other voter can take over,
+    /// because it still confirms reads.
+    pub(super) fn pause_if_full(&mut self) {
+        if !self.status.disk_full() || self.status.is_paused() {
+            return;
+        }
+        let leads_others = self.node.raft.state == StateRole::Leader && !self.is_sole_voter();
+        if leads_others && self.successors().is_empty() {
+            return self.warn_of_missing_successor();
+        }
+        self.status.is_paused.store(true, Ordering::Relaxed);
         if self.members.len() > 1 {
             // The others elect another leader.
             self.status.leads.store(false, Ordering::Release);
@@ -191,7 +208,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // If it leads again in this term, lease times must restart.
             self.led_term = 0;
         }
-        self.fail_in_flight(Failure::DiskFilled, done);
     }
 
     /// Keeps the entries of one of raft's rounds until the next job.
@@ -253,13 +269,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// Whether this member takes no part, because its disk is full or has hung for very long.
     pub(super) fn is_suspended(&self) -> bool {
-        self.status.disk_full()
+        self.status.is_paused()
             || self.writes.round - self.writes.synced_round > UNSYNCED_ROUNDS_MAX
     }
 
     /// Whether this member must accept no more entries until a sync has ended.
     pub(super) fn is_log_behind(&self) -> bool {
-        self.node.store().unsynced_bytes() > UNSYNCED_BYTES_MAX || self.is_suspended()
+        self.node.store().unsynced_bytes() > UNSYNCED_BYTES_MAX
+            || self.status.disk_full()
+            || self.is_suspended()
     }
 
     /// Sends the new and held messages that depend on nothing unsynced, and holds the rest.
@@ -313,7 +331,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// A leader with a hung disk applies nothing and renews no lease, but still sends heartbeats.
     /// So it transfers the leadership after an election timeout, and steps down after another. It
     /// does so only if the others commit without it, because otherwise none of them could do
-    /// better.
+    /// better, and only while they can still take over.
     pub(super) fn leave_leadership_if_hung(&mut self) {
         let (raft, writes) = (&self.node.raft, &mut self.writes);
         if raft.state != StateRole::Leader {
@@ -335,20 +353,28 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             timeout
         };
         let hung_at = writes.unsynced_since + min_hang_ticks.max(HUNG_RATIO * quorum_sync_ticks);
-        if self.now == hung_at {
-            tracing::warn!(
-                "a sync of the raft log hangs, and the other members are ahead: transferring the leadership"
-            );
-            let others = self
-                .progress()
-                .into_iter()
-                .filter(|it| it.id != self.options.member && !it.is_learner);
-            if let Some(next) = others.max_by_key(|it| (!it.is_disk_low, it.matched)) {
+        if self.now < hung_at {
+            writes.handed_over_at = None;
+            return;
+        }
+        let successors = self.progress().into_iter().filter(|it| it.can_take_over);
+        let Some(next) = successors.max_by_key(|it| (!it.is_disk_low, it.matched)) else {
+            self.writes.handed_over_at = None;
+            return self.warn_of_missing_successor();
+        };
+        match self.writes.handed_over_at {
+            None => {
+                tracing::warn!(
+                    "a sync of the raft log hangs, and the other members are ahead: transferring the leadership"
+                );
+                self.writes.handed_over_at = Some(self.now);
                 self.node.transfer_leader(next.id);
             }
-        } else if self.now >= hung_at + timeout {
-            let term = raft.term;
-            self.node.raft.become_follower(term, 0);
+            Some(at) if self.now >= at + timeout => {
+                let term = self.node.raft.term;
+                self.node.raft.become_follower(term, 0);
+            }
+            Some(_) => {}
         }
     }
 }

@@ -13,6 +13,8 @@ mod replaced_history;
 mod snapshot;
 mod start;
 mod state_repair;
+mod succession;
+mod succession_evidence;
 
 pub use log_cut::LogAllowance;
 pub use log_job::LogJob;
@@ -44,6 +46,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use succession_evidence::SuccessionEvidence;
 
 /// The options of a member.
 #[derive(Clone, Debug)]
@@ -111,6 +114,7 @@ pub struct Core<M: StateMachine, D: Disk> {
     prepared: Option<PreparedSnapshot<M::View>>,
     transfers: SnapshotTransfers,
     conditions: ConditionReports,
+    succession: SuccessionEvidence,
     /// A snapshot whose message raft has not accepted yet.
     incoming: Option<(LogPosition, M::Incoming)>,
     /// Set while this member needs another member's state.
@@ -220,6 +224,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             prepared: None,
             transfers: SnapshotTransfers::default(),
             conditions: ConditionReports::default(),
+            succession: SuccessionEvidence::default(),
             incoming: None,
             repair: is_state_lost.then(StateRepair::new),
             state_requested: None,
@@ -269,6 +274,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if raft.state != StateRole::Leader {
             return Vec::new();
         }
+        let successors = self.successors();
         let mut all: Vec<Progress> = raft
             .prs()
             .iter()
@@ -278,6 +284,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 active: *id == raft.id || progress.recent_active,
                 is_learner: self.members.learners.contains(id),
                 is_disk_low: self.is_disk_low(*id),
+                can_take_over: successors.contains(id),
             })
             .collect();
         all.sort_by_key(|progress| progress.id);
@@ -301,6 +308,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if self.is_suspended() {
             return self.expire_requests(done);
         }
+        self.record_commit_index();
         self.leave_leadership_if_hung();
         let may_campaign = self.may_campaign();
         self.track_catch_up();
@@ -393,7 +401,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.reads.add(tickets, self.now);
     }
 
-    /// Transfers leadership to a voter. This succeeds or fails within an election timeout.
+    /// Transfers leadership to a voter. This succeeds or fails within an election timeout. See also
+    /// [`Core::hand_over`].
     ///
     /// # Errors
     /// [`Failure::NotLeader`] on any other member; [`Failure::NoLeader`] if `to` cannot lead.

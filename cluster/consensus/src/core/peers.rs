@@ -101,7 +101,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// Validates a raft message and passes it to raft, unless this member cannot take it now.
     pub(super) fn step(&mut self, from: u64, message: Message) -> Result<(), MessageFault> {
+        // A leader that goes on with a full disk could not store a new term or its snapshot.
         if self.is_suspended()
+            || (self.status.disk_full() && message.term > self.node.raft.term)
             || (message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign())
         {
             return Ok(());
@@ -132,8 +134,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 return Err(MessageFault::Invalid("it replaces a committed entry"));
             }
         }
-        // A heartbeat response must not make raft read the log: see `flow_control.rs`.
         if message.msg_type == MessageType::MsgHeartbeatResponse {
+            self.record_heartbeat_response(&message);
+            // A heartbeat response must not make raft read the log: see `flow_control.rs`.
             self.node.mut_store().append_reads = AppendReads::Empty;
         }
         // An error means that raft cannot use the message.
@@ -155,6 +158,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// election timeout.
     pub fn report_process_ended(&mut self, member: u64) {
         self.transfers.end(member);
+        self.forget_heartbeat_response(member);
         let raft = &mut self.node.raft;
         // Without PreVote, each early election would disturb the members that can win one.
         if raft.leader_id == member && member != raft.id && self.options.pre_vote {

@@ -79,6 +79,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             let bytes = message::encode(&PeerMessage::StateRequest(request));
             self.outbox.push(Outgoing::Message { to, bytes });
         }
+        // This is no `hand_over`: a stalled leader renews no lease, and must step down anyway to
+        // install the state. It still votes for its successor.
         if self.node.raft.state == StateRole::Leader {
             self.node.transfer_leader(to);
         }
@@ -170,6 +172,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let is_in_log = log.match_term(position.index, position.term);
         if !self.machine.can_install(&incoming)
             || self.is_suspended()
+            || self.status.disk_full()
             || self.node.snap().is_some()
             || (!is_in_log && self.node.store().log.is_busy())
         {

@@ -188,7 +188,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     /// [`Failure::Stopped`], or [`Failure::DiskFull`] while the member takes no part and cannot
     /// finish a round.
     pub fn read(&self, tickets: &[Ticket]) -> Result<(), Failure> {
-        if self.status.disk_full() {
+        if self.status.is_paused() {
             return Err(Failure::DiskFull);
         }
         {
@@ -318,11 +318,26 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     /// # Errors
     /// See [`Core::transfer_leader`]; [`Failure::Stopped`].
     pub fn transfer_leader(&self, to: u64) -> Result<(), Failure> {
+        self.begin_transfer(|core| core.transfer_leader(to))
+    }
+
+    /// Transfers leadership if `to` has a majority without this member; see [`Core::hand_over`].
+    ///
+    /// # Errors
+    /// See [`Core::hand_over`]; [`Failure::Stopped`].
+    pub fn hand_over(&self, to: u64) -> Result<(), Failure> {
+        self.begin_transfer(|core| core.hand_over(to))
+    }
+
+    fn begin_transfer(
+        &self,
+        begin: impl FnOnce(&mut Core<M, D>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let mut core = self.core.lock();
         if self.failed.load(Ordering::Relaxed) {
             return Err(Failure::Stopped);
         }
-        let result = core.transfer_leader(to);
+        let result = begin(&mut core);
         drop(core);
         self.arrived.notify_one();
         result

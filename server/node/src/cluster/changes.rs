@@ -304,14 +304,16 @@ impl Node {
         }
     }
 
-    /// The voter that should lead after this member. Prefers a healthy one with disk space, and
-    /// then the one with the fewest tenants in quarantine.
+    /// The voter that should lead after this member. Prefers one that has a majority without this
+    /// member, then a healthy one with disk space, and then the one with the fewest tenants in
+    /// quarantine.
     pub(super) fn successor(&self) -> Option<holdfast_consensus::Progress> {
         let (members, net) = (self.state.tenants.members(), &self.cluster.net);
         self.validator(&members).successor(|it| {
             let report = net.health_of(it.id);
             let is_fit = report.is_none_or(|it| !it.is_sick) && !it.is_disk_low;
             (
+                it.can_take_over,
                 is_fit,
                 std::cmp::Reverse(self.quarantine_count(it.id)),
                 holdfast_peer::health::rank(report, it.is_disk_low),
@@ -342,7 +344,7 @@ impl Node {
     }
 
     /// Starts a leadership transfer to a member with free disk space, without waiting for the
-    /// result. Returns `false` if this member is not the leader or no such member exists.
+    /// result. Returns `false` if this member is not the leader or no such member can take over.
     pub fn offer_leadership(&self) -> bool {
         if self.raft.status.leads()
             && let Some(successor) = self.successor()
@@ -352,7 +354,7 @@ impl Node {
                 .net
                 .health_of(successor.id)
                 .is_none_or(|it| !it.is_sick)
-            && self.raft.group.transfer_leader(successor.id).is_ok()
+            && self.raft.group.hand_over(successor.id).is_ok()
         {
             tracing::info!(
                 to = format!("{:x}", successor.id),

@@ -189,7 +189,7 @@ impl Node {
                     .net
                     .health_of(successor.id)
                     .is_some_and(|it| !it.is_sick && !it.has_stalled)
-                && self.raft.group.transfer_leader(successor.id).is_ok()
+                && self.raft.group.hand_over(successor.id).is_ok()
             {
                 tracing::info!(
                     to = format!("{:x}", successor.id),

@@ -34,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) links: BTreeMap<(u64, u64), VecDeque<Packet>>,
     /// Members that are cut off from the network.
     pub(crate) cut: BTreeSet<u64>,
+    /// Links that deliver nothing, by sender and receiver.
+    pub(crate) cut_links: BTreeSet<(u64, u64)>,
     /// Members whose logs are not written.
     pub(crate) hung: BTreeSet<u64>,
     pub(crate) incarnations: u64,
@@ -173,6 +175,7 @@ impl Cluster {
                 continue;
             };
             match packet {
+                _ if self.cut_links.contains(&(from, to)) => {}
                 Packet::Message(bytes) => {
                     self.sent_bytes += bytes.len();
                     member.core.receive(from, bytes, &mut member.done).unwrap();

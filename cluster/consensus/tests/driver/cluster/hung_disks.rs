@@ -4,7 +4,7 @@ use super::harness::{Cluster, ticket};
 use holdfast_consensus::{Done, Failure};
 
 /// A cluster, its leader and its followers.
-fn three_members() -> (Cluster, u64, [u64; 2]) {
+pub(super) fn three_members() -> (Cluster, u64, [u64; 2]) {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     // Wait for over 60 election timeouts, because a new leader tolerates longer hangs.
@@ -12,7 +12,7 @@ fn three_members() -> (Cluster, u64, [u64; 2]) {
     (cluster, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
-fn read(cluster: &mut Cluster, at: u64, number: u32) {
+pub(super) fn read(cluster: &mut Cluster, at: u64, number: u32) {
     cluster
         .members
         .get_mut(&at)

@@ -6,6 +6,7 @@ mod harness;
 mod hung_disks;
 mod log;
 mod state_repair;
+mod succession;
 
 use crate::machine::{LEARNER, LONG, REMOVE, VOTER};
 use bytes::Bytes;

@@ -146,6 +146,23 @@ fn a_stalled_leader_or_follower_skips_the_entry_with_a_snapshot() {
 }
 
 #[test]
+fn a_stalled_leader_is_replaced_before_its_repair_although_a_member_is_silent() {
+    let (mut cluster, [stalled, other, silent]) = started();
+    cluster.cut.insert(silent);
+    cluster.drops_snapshots = true;
+    for (id, member) in &mut cluster.members {
+        member.core.machine().takes_long = *id != stalled;
+    }
+    cluster.write(stalled, LONG..LONG + 2);
+    let core = &mut cluster.members.get_mut(&stalled).unwrap().core;
+    core.request_snapshot();
+    cluster.run();
+    assert_eq!(cluster.leader(), other);
+    cluster.write(other, 20..21);
+    assert_eq!(cluster.take(other), [(ticket(20), Ok(Done::Applied(20)))]);
+}
+
+#[test]
 fn a_leader_sends_a_snapshot_in_place_of_damaged_applied_entries() {
     const MARKED: u32 = 0x0123_4567;
     let (mut cluster, [first, second, offline]) = started();

@@ -166,18 +166,18 @@ impl HealthMonitor {
         let mut rounds = self.voters.subscribe();
         while rounds.changed().await.is_ok() {
             let voters = rounds.borrow().clone();
-            if let Some((successor, reason)) = self.due_transfer(&voters) {
+            if let Some((successor, reason)) = self.due_transfer(&voters)
+                && self.node.raft.group.hand_over(successor).is_ok()
+            {
                 self.leadership.lock().record_attempt(reason);
                 let why = match reason {
                     TransferReason::Health => format!("this member is {}", self.node.verdict()),
                     TransferReason::Priority => "another member has a higher priority".to_owned(),
                 };
-                if self.node.raft.group.transfer_leader(successor).is_ok() {
-                    tracing::info!(
-                        to = format!("{successor:x}"),
-                        "transferring leadership because {why}"
-                    );
-                }
+                tracing::info!(
+                    to = format!("{successor:x}"),
+                    "transferring leadership because {why}"
+                );
             }
         }
     }
