@@ -117,6 +117,12 @@ counters! {
     broken_links,
     /// Requested leadership transfers.
     transfers,
+    /// Faults of another member during a transfer.
+    faults_in_transfers,
+    /// Transfers that a leader has refused, because no voter could take over.
+    hand_overs_refused,
+    /// Checks that a leader with a fault, or its successor, serves.
+    succession_checks,
     /// Applied changes of users and roles.
     auth_changes,
     /// Created watches.

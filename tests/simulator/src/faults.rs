@@ -121,13 +121,45 @@ impl World {
             }
             Fault::Transfer => {
                 if let Some(leader) = self.leader() {
-                    let to = self.nodes[slot].id;
-                    self.trace(|_| format!("leadership is to go to member {to}"));
-                    self.push_input(leader, Input::Transfer(to));
+                    self.transfer(leader, slot);
                 }
             }
             Fault::LoseDisk => self.lose_disk(slot),
             Fault::LoseStore => self.lose_store(slot),
+        }
+    }
+
+    /// Begins a transfer: by an administrator's request for the member in `slot`, or by the leader
+    /// itself. Often a second fault hits a member while the transfer's messages are in transit.
+    fn transfer(&mut self, leader: usize, slot: usize) {
+        if self.random.percent(50) {
+            let to = self.nodes[slot].id;
+            self.trace(|_| format!("leadership is to go to member {to}"));
+            self.push_input(leader, Input::Transfer(to));
+        } else {
+            self.push_input(leader, Input::HandOver);
+        }
+        let victim = self.pick_victim();
+        match self.random.below(6) {
+            0 => {
+                self.silence(victim);
+                let delay = self.random.around(2 * SECOND);
+                self.schedule(delay, Event::Undo(Undo::Partition));
+            }
+            1 => self.delay_syncs(victim),
+            2 if self.plan.crashes => self.crash(victim),
+            _ => return,
+        }
+        self.oracle().counters.faults_in_transfers += 1;
+    }
+
+    /// Drops all packets from and to a member, as after a power loss.
+    pub(crate) fn silence(&mut self, slot: usize) {
+        let id = self.nodes[slot].id;
+        self.trace(|_| format!("member {id} is silent"));
+        for other in 0..self.nodes.len() {
+            self.network.block(slot, other, true);
+            self.network.block(other, slot, true);
         }
     }
 

@@ -36,6 +36,7 @@ mod oracle;
 mod plan;
 mod random;
 mod settle;
+mod succession;
 mod upkeep;
 mod watch;
 mod watchers;

@@ -256,6 +256,9 @@ pub(crate) enum Input {
     },
     /// Asks the leader to transfer its leadership to this member.
     Transfer(u64),
+    /// The leader wants to give up the leadership, as for its health, a priority, a nearly full
+    /// disk or a quarantine.
+    HandOver,
     Unreachable(u64),
     /// The process of this member is known to have ended.
     Gone(u64),
@@ -287,6 +290,8 @@ pub(crate) struct Process {
     applied: Arc<AtomicU64>,
     pub(crate) machine_options: MachineOptions,
     pub(crate) repair: Option<crate::damage::RepairAttempt>,
+    /// Whether a [`TicketOwner::Probe`] has succeeded.
+    pub(crate) has_served_probe: bool,
 }
 
 /// What a ticket waits for after the core has completed it.
@@ -300,6 +305,8 @@ pub(crate) enum TicketOwner {
     Request(u64),
     /// A step of a lease renewal.
     Renewal(u32),
+    /// A read that shows whether the member serves.
+    Probe,
     Internal,
 }
 
@@ -577,6 +584,7 @@ impl Node {
             applied,
             machine_options,
             repair: None,
+            has_served_probe: false,
         });
         Ok(recovered.tail_cut.is_some())
     }

@@ -57,6 +57,7 @@ impl World {
             self.check_leases_expire();
         }
         self.finish_watchers();
+        self.check_succession();
     }
 
     /// Starts all members of the cluster, and stops removed ones.
@@ -129,7 +130,7 @@ impl World {
             && self.clients.iter().all(|client| client.waiting.is_none())
     }
 
-    fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut text = format!(
             "last {}, requests {}",
             self.oracle().last(),

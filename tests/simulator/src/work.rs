@@ -67,6 +67,7 @@ impl World {
                     let (ok, turn) = (result.is_ok(), ticket.turn);
                     self.schedule_input(slot, Input::RenewalStep { renewal, ok, turn });
                 }
+                Some(TicketOwner::Probe) => process.has_served_probe |= result.is_ok(),
                 Some(TicketOwner::Internal) => {}
                 None => self.report_violation(|| {
                     format!("member {id}: ticket {} was completed twice", ticket.slot)
@@ -263,6 +264,7 @@ impl World {
                     self.oracle().counters.transfers += 1;
                 }
             }
+            Input::HandOver => self.hand_over(slot, process),
             Input::Unreachable(member) => core.report_unreachable(member),
             Input::Gone(member) => core.report_process_ended(member),
         }
