@@ -122,6 +122,14 @@ pub trait PeerHandler: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(Status::unimplemented("no clients"))))
     }
 
+    /// Returns a page of the revocations that this member can read of a tenant.
+    fn revocations(
+        &self,
+        _request: pb::RevocationsRequest,
+    ) -> ResponseFuture<'_, pb::RevocationsResponse> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("no resets"))))
+    }
+
     /// This member's settings that must be the same on all members.
     fn settings(&self) -> &[pb::SettingDigest] {
         &[]

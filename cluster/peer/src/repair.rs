@@ -1,5 +1,5 @@
-//! Makes the calls with which members repair a tenant. A copy has a separate connection, as a
-//! snapshot has.
+//! Makes the calls with which members repair or reset a tenant. A copy has a separate connection,
+//! as a snapshot has.
 
 use super::bounds::{HELLO_BYTES_MAX, HELLO_DEADLINE, PIECE_BYTES_MAX, PIECES_AHEAD};
 use super::call_error::CallError;
@@ -105,6 +105,26 @@ impl PeerNet {
             .call(to, "ReportDivergence", &message, deadline)
             .await?;
         Ok(())
+    }
+
+    /// Asks a member for a page of a tenant's revocations, after the first `skip`.
+    ///
+    /// # Errors
+    /// No response within `deadline`, or an error response.
+    pub async fn revocations(
+        &self,
+        to: u64,
+        tenant: u32,
+        skip: u32,
+        deadline: Duration,
+    ) -> Result<pb::RevocationsResponse, CallError> {
+        let hello = Some(self.shared.me.hello(to));
+        let request = pb::RevocationsRequest {
+            hello,
+            tenant,
+            skip,
+        };
+        self.call(to, "Revocations", &request, deadline).await
     }
 
     /// Begins to fetch a member's copy of a tenant: see [`crate::PeerHandler::copy_tenant`].

@@ -1,4 +1,4 @@
-//! Serves the calls with which another member repairs a tenant.
+//! Serves the calls with which another member repairs or resets a tenant.
 
 use super::frames::{Body, Frames, respond, unary_response};
 use super::inbound_connection::{InboundConnection, read_single_message};
@@ -45,6 +45,11 @@ pub(super) async fn serve(
             Ok(respond(
                 SnapshotBody::read(None, Box::new(pieces)).boxed_unsync(),
             ))
+        }
+        Some("Revocations") => {
+            let message: pb::RevocationsRequest = read_single_message(frames).await?;
+            served.authenticate_hello(message.hello.clone()).await?;
+            Ok(unary_response(&handler.revocations(message).await?))
         }
         _ => Err(Status::unimplemented("unknown method")),
     }

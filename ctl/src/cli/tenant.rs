@@ -99,14 +99,17 @@ pub(crate) enum TenantCommand {
     /// Discard the data and users of a tenant that is damaged on all members.
     ///
     /// This cannot be undone, so verify the backup first. It is refused while a member may have a
-    /// good copy. Name, UID, CAs and limits stay. The tenant serves nothing until its root runs
-    /// `tenant rollback --with-users`.
+    /// good copy. Name, UID, CAs, limits and revocations stay. The tenant serves nothing until its
+    /// root runs `tenant rollback --with-users`.
     Reset {
         #[arg(value_parser = tenant_name)]
         name: String,
         /// The revision of its newest backup, if the member knows none.
         #[arg(long, value_name = "REVISION")]
         last_revision: Option<u64>,
+        /// Reset it even if the continuous backup does not have it.
+        #[arg(long)]
+        force: bool,
     },
     /// Serve all requests of a suspended tenant again.
     Resume {

@@ -57,7 +57,8 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
         TenantCommand::Reset {
             name,
             last_revision,
-        } => reset(context, name, *last_revision).await,
+            force,
+        } => reset(context, name, *last_revision, *force).await,
         TenantCommand::Delete(args) => delete(context, args).await,
         TenantCommand::SetClientCa { cas, force } => tenant_cas::set(context, cas, *force).await,
         TenantCommand::RegisterClientCa { name, cas } => {
@@ -318,10 +319,16 @@ fn grace_seconds(args: &TenantDeleteArgs) -> Result<Option<i64>, Failure> {
     Ok(Some(grace.whole_seconds()))
 }
 
-async fn reset(context: &Context<'_>, name: &str, revision: Option<u64>) -> Result<(), Failure> {
+async fn reset(
+    context: &Context<'_>,
+    name: &str,
+    revision: Option<u64>,
+    force: bool,
+) -> Result<(), Failure> {
     let request = TenantResetRequest {
         name: name.to_owned(),
         last_revision: revision.unwrap_or(0),
+        force,
     };
     let response = context.client.tenant_reset(&request).await?;
     let message = format!(

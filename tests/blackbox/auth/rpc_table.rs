@@ -506,6 +506,7 @@ pub(super) fn rows() -> Vec<Row> {
         admin::TenantResetRequest {
             name: name(),
             last_revision: 0,
+            force: false,
         },
     ));
     rows.push(row(

@@ -10,8 +10,11 @@ use holdfast_harness::{
     security::jwt::write_private,
     wire::{everything, put},
 };
+use holdfast_proto::admin::RevocationTarget;
 use serde_json::Value;
 use tonic::Code;
+
+const HOLD: &str = "--quarantine-tenants=inside";
 
 /// A cluster with a continuous backup, which has the key `k` and the user `app` of `inside`.
 struct Platform {
@@ -23,15 +26,15 @@ struct Platform {
 
 impl Platform {
     async fn start(members: usize) -> Platform {
+        Platform::start_with(members, ClusterOptions::new().short_log(4)).await
+    }
+
+    async fn start_with(members: usize, options: ClusterOptions) -> Platform {
         let folder = tempfile::tempdir().unwrap();
         let key = write_private(folder.path(), "key", &"ab".repeat(32));
         let key = format!("--backup-key-file={}", key.display());
         let url = format!("--backup-url=file://{}/backups", folder.path().display());
-        let options = ClusterOptions::new()
-            .idle_neighbour()
-            .short_log(4)
-            .flag(&key)
-            .flag(&url);
+        let options = options.idle_neighbour().flag(&key).flag(&url);
         let platform = Platform {
             cluster: Cluster::start(members, options.flag("--backup-interval=200ms")),
             folder,
@@ -103,6 +106,35 @@ impl Platform {
             flip_last(&self.cluster, index, Tenant::Inside, "headers");
         }
         self.cluster.restart_all(members);
+    }
+
+    /// Revokes certificates of `inside` through a member.
+    async fn revoke_on(&self, member: usize, targets: &[RevocationTarget]) {
+        let raw = self.cluster.raw(member);
+        for part in targets.chunks(500) {
+            let revoke = async || raw.revoke_credentials(part.to_vec()).await.ok();
+            eventually(3 * PATIENCE, "a revocation", revoke).await;
+        }
+    }
+
+    /// Stops the running members, and starts all with `inside` in quarantine.
+    fn hold_on_all(&mut self) {
+        for index in self.cluster.running() {
+            self.cluster.terminate(index);
+        }
+        self.cluster.add_flag(HOLD);
+        self.cluster.restart_all(&self.cluster.all());
+    }
+
+    /// The revocations of `inside`, after a restart of the first member without [`HOLD`].
+    async fn revocations_after_hold(&mut self) -> Vec<RevocationTarget> {
+        self.cluster.terminate(0);
+        self.cluster.restart_with(0, "--quarantine-tenants=");
+        eventually(3 * PATIENCE, "the end of the quarantine", async || {
+            self.run(Tenant::Inside, "user list").ok()
+        })
+        .await;
+        self.cluster.raw(0).revocations().await
     }
 
     /// Asserts that all running members refuse the calls of `inside` as unavailable.
@@ -250,4 +282,61 @@ async fn a_reset_keeps_the_revocations_that_are_readable() {
         .wait_for_output("tenant reset inside", "Tenant inside reset")
         .await;
     assert_eq!(platform.cluster.raw(0).revocations().await, [serial("bad")]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_keeps_a_revocation_that_the_asked_member_has_missed() {
+    holdfast_only!();
+    // With a long log, the first member catches up by commands, which then wait.
+    let mut platform = Platform::start_with(3, ClusterOptions::new()).await;
+    platform.cluster.same_hash().await;
+    platform.cluster.terminate(0);
+    platform.revoke_on(1, &[serial("bad")]).await;
+    platform.hold_on_all();
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+    assert_eq!(platform.revocations_after_hold().await, [serial("bad")]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_keeps_revocations_that_only_wait_on_another_member() {
+    holdfast_only!();
+    let mut platform = Platform::start(3).await;
+    let applying = platform.cluster.id(2).await;
+    platform.cluster.same_hash().await;
+    platform.cluster.terminate(0);
+    platform.cluster.terminate(1);
+    flip_last(&platform.cluster, 1, Tenant::Inside, "headers");
+    platform.cluster.restart_with(1, HOLD);
+    // These need several responses between members.
+    let targets = Vec::from_iter((1..=2_500).map(|number| serial(&format!("{number:x}"))));
+    platform.revoke_on(2, &targets).await;
+    // The first member catches up by a snapshot, which lacks the damaged tenant's commands.
+    let neighbour = platform.cluster.client(Tenant::Neighbour, 1, "root");
+    for _ in 0..50 {
+        neighbour.put(put("k", "v")).await.unwrap();
+    }
+    platform.cluster.terminate(2);
+    platform.cluster.restart_with(0, HOLD);
+    let remove = format!("member remove {applying:x} --force");
+    platform.wait_for_output(&remove, "removed from").await;
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+    assert_eq!(platform.revocations_after_hold().await.len(), targets.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_without_a_backup_of_the_tenant_needs_force() {
+    holdfast_only!();
+    let mut platform = Platform {
+        cluster: Cluster::start(1, ClusterOptions::new().idle_neighbour()),
+        folder: tempfile::tempdir().unwrap(),
+        backups: String::new(),
+    };
+    platform.run(Tenant::Inside, "put k v").unwrap();
+    platform.hold_on_all();
+    platform.assert_refused("tenant reset inside", "knows no continuous backup");
+    platform.admin("tenant reset inside --force");
 }

@@ -127,6 +127,7 @@ fn every_call_refuses_another_protocol_version() {
             pb::CertificatesResponse
         );
         refused!("Usage", UsageRequest, pb::UsageResponse);
+        refused!("Revocations", RevocationsRequest, pb::RevocationsResponse);
         refused!("Audit", AuditRequest, pb::AuditResponse);
         let mut connection = connect(&one).await;
         let request = pb::DescribeRequest {

@@ -19,7 +19,7 @@ use holdfast_peer::{
 use holdfast_proto::ServerExit;
 use holdfast_proto::peer::{
     AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, QuarantinesResponse,
-    UsageResponse,
+    RevocationsRequest, RevocationsResponse, UsageResponse,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_state::{Command, IncomingState, Tenant, caller_from_bytes};
@@ -361,6 +361,13 @@ impl PeerHandler for PeerRequestHandler {
             list.await
                 .map_err(|_| Status::unavailable("etcdserver: server stopped"))
         })
+    }
+
+    fn revocations(&self, request: RevocationsRequest) -> ResponseFuture<'_, RevocationsResponse> {
+        Box::pin(
+            self.node
+                .revocations_page(TenantId(request.tenant), request.skip),
+        )
     }
 
     fn settings(&self) -> &[holdfast_proto::peer::SettingDigest] {

@@ -18,6 +18,7 @@ mod readiness;
 mod refusals;
 mod removals;
 mod repair;
+mod revocations;
 mod shared_settings;
 pub mod state;
 mod upgrade;

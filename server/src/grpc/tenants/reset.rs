@@ -3,7 +3,8 @@
 //!
 //! The tenant's CAs stay, so the platform's administrator gains no access to it.
 
-use super::{TenantsService, refused};
+use super::audit::failure_reason;
+use super::{TenantsService, refused, usage};
 use crate::calls::call::Call;
 use crate::grpc::requirements::PolicyOnly;
 use holdfast_connections::response_body::EncodedResponse;
@@ -39,20 +40,27 @@ impl TenantsService<'_> {
                     holders.join(", ")
                 )));
             }
+            // The new tenant inherits the revocations, so that revoked credentials stay so.
+            let revocations = self.connection.worker.node.collect_revocations(id).await;
+            let revocations = revocations.map_err(|(member, error)| {
+                Status::failed_precondition(format!(
+                    "etcdserver: a reset needs the tenant's revocations from all members, but \
+                     member {member:x} has not sent them: {}. Upgrade, repair or remove it",
+                    failure_reason(&error)
+                ))
+            })?;
+            // A tenant that awaits a rollback has no data to lose.
+            if !wire.force && !old.serving.is(ServingState::AwaitingRollback) {
+                self.check_has_backup(self.tenant_to_wire(id, &record))
+                    .await?;
+            }
             let last_revision = self.last_revision(&old, wire.last_revision)?;
             call.audit()
                 .set_platform_action(Some(record.uid), "reset".to_owned());
-            // The new tenant inherits the revocation list, so that revoked credentials stay so.
-            let revocations = old
-                .auth_copy()
-                .revocations_for_copy()
-                .into_iter()
-                .cloned()
-                .collect();
             let command = Command::Tenant(TenantChange::Reset {
                 id,
                 last_revision,
-                revocations,
+                revocations: revocations.into(),
             });
             let new = self.change_tenant(&call, command).await?;
             tracing::warn!(
@@ -64,6 +72,22 @@ impl TenantsService<'_> {
         })
         .await
         .map(|new| EncodedResponse::new(pb::TenantResetResponse { tenant: Some(new) }))
+    }
+
+    /// Refuses a tenant of which the leader knows no intact continuous backup.
+    async fn check_has_backup(&self, mut tenant: pb::Tenant) -> Result<(), Status> {
+        usage::collect(self.connection, std::slice::from_mut(&mut tenant)).await?;
+        if tenant
+            .cluster_usage
+            .is_some_and(|it| it.last_backup_at_unix > 0)
+        {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(
+            "etcdserver: the leader knows no continuous backup of the tenant, and a reset erases \
+             its data. Repeat the command if the leader is new. If you have verified a snapshot \
+             or another backup that has the tenant, add --force",
+        ))
     }
 
     /// The tenant's highest revision that this member or the caller knows. The new tenant continues

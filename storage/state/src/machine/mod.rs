@@ -23,6 +23,7 @@ mod panic_context;
 mod queued;
 mod repair;
 mod restore;
+mod revocations;
 mod rollback;
 mod tenants;
 

@@ -84,7 +84,7 @@ pub enum TenantChange {
         id: TenantId,
         /// The highest revision of it that the proposer knows.
         last_revision: u64,
-        /// Its revocations, as far as the proposer can read them. Without them, a revoked
+        /// Its revocations, as far as any member can read them. Without them, a revoked
         /// certificate of `root` could roll the tenant back, or replace its CAs.
         revocations: Arc<[Revocation]>,
     },
