@@ -2,7 +2,6 @@
 
 use holdfast_backup::file::encryption::{KeyError, KeySet};
 use holdfast_config::Config;
-use std::error::Error;
 use std::time::Duration;
 
 /// After a rotation, the members' keys differ for at most this long.
@@ -18,14 +17,9 @@ pub(crate) fn read(config: &Config) -> Result<Option<KeySet>, KeyError> {
     )
 }
 
-/// Fetches the key from its service, if there is one, and starts the thread that refreshes it until
-/// the process ends. An invalid key fails the startup, instead of the first snapshot. An
-/// unreachable service does not.
-pub(crate) fn start(keys: Option<KeySet>) -> Result<(), Box<dyn Error + Send + Sync>> {
+/// If the key comes from a service, starts the thread that refreshes it until the process ends.
+pub(crate) fn start(keys: Option<KeySet>) -> std::io::Result<()> {
     if let Some(keys) = keys.filter(KeySet::is_wrapping) {
-        if let Some(error) = keys.refresh().err().filter(|error| !error.is_transient) {
-            return Err(error.into());
-        }
         std::thread::Builder::new()
             .name("hf-backup-key".to_owned())
             .spawn(move || refresh_periodically(&keys))?;

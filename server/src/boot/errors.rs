@@ -48,7 +48,7 @@ pub(crate) enum BootError {
     )]
     StoreDamaged {
         damage: Box<BootError>,
-        reason: String,
+        reason: &'static str,
     },
     #[error(
         "{0}. Remove the member from the cluster, delete its data directory, and add it again as a new one. If it is the only member, restore a backup"

@@ -48,6 +48,12 @@ impl UnlockError {
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Unwrap(source) | Self::Wrap(source) if source.is_transient())
     }
+
+    /// Whether a working provider has refused the key.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Unwrap(source) | Self::Wrap(source) | Self::RecoveryKey(source)
+            if source.is_permanent())
+    }
 }
 
 /// The key that unlocks a directory's keyring, or that will lock a new one.

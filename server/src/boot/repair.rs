@@ -7,10 +7,11 @@ use crate::background::store_repair::StoreRepair;
 use holdfast_config::Config;
 use holdfast_node::Node;
 use holdfast_state::{Membership, RestoreError};
-use holdfast_storage::backend::Store;
+use holdfast_storage::backend::{OpenError, ReadError, Store};
 use holdfast_storage::datadir::{DataDir, PeersFile};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogError, RaftLog};
+use rustix::io::Errno;
 
 /// The damage that a start has found.
 pub(super) struct StartupDamage {
@@ -49,6 +50,13 @@ impl BootError {
             _ => false,
         }
     }
+
+    /// Whether the disk has failed a read of the store. That can pass, as on a network disk.
+    pub(crate) fn is_disk_failure(&self) -> bool {
+        matches!(self, BootError::Store(OpenError::Io { source, .. })
+            | BootError::Restore(RestoreError::Read(ReadError::Io { source, .. }))
+            if Errno::from_io_error(source) == Some(Errno::IO))
+    }
 }
 
 impl LockedDirectory {
@@ -63,7 +71,11 @@ impl LockedDirectory {
             }
             opened => return Ok((opened?, false)),
         };
-        let opened = Store::open(&self.data_dir.store_dir(), self.store_options(config));
+        let opened = match Store::open(&self.data_dir.store_dir(), self.store_options(config)) {
+            // The next start may open the store and cut the log, so the member is not lost yet.
+            Err(error @ OpenError::Io { .. }) if !error.is_damage() => return Err(error.into()),
+            opened => opened,
+        };
         // Do not cut after a snapshot that the log has not recorded: it may contradict the log's
         // later entries.
         if let Ok((_, opened)) = opened
@@ -113,28 +125,21 @@ impl LockedDirectory {
         if !error.is_store_damage() || self.stored_identity.is_none() {
             return Err(error);
         }
-        let peers = self.repair_peers(config, log);
-        let moved = match peers {
-            Err(reason) if !(has_whole_log && config.auto_repair) => Err(reason.to_owned()),
-            _ => self
-                .data_dir
-                .set_store_aside()
-                .map_err(|error| format!("it cannot be moved aside: {error}")),
-        };
-        match moved {
-            Ok(path) => {
-                let source = if has_whole_log {
-                    "the raft log"
-                } else {
-                    "another member"
-                };
-                tracing::error!(%error, path = %path.display(), "the store was damaged and moved aside; rebuilding it from {source}");
-                Ok(())
-            }
-            Err(reason) => Err(BootError::StoreDamaged {
-                damage: Box::new(error),
-                reason,
-            }),
+        if let Err(reason) = self.repair_peers(config, log)
+            && !(has_whole_log && config.auto_repair)
+        {
+            let damage = Box::new(error);
+            return Err(BootError::StoreDamaged { damage, reason });
         }
+        let path = self.data_dir.set_store_aside().inspect_err(|_| {
+            tracing::error!(%error, "the store is damaged, and cannot be moved aside");
+        })?;
+        let source = if has_whole_log {
+            "the raft log"
+        } else {
+            "another member"
+        };
+        tracing::error!(%error, path = %path.display(), "the store was damaged and moved aside; rebuilding it from {source}");
+        Ok(())
     }
 }

@@ -10,7 +10,7 @@ use crate::boot::keyring::UnlockError;
 use crate::security::tls::TlsSetupError;
 use holdfast_audit::StartError;
 use holdfast_backup::continuous::ArchiveError;
-use holdfast_backup::file::encryption::{self as backup_key, KeyError};
+use holdfast_backup::file::encryption::KeyError;
 use holdfast_certs::TlsError;
 use holdfast_config::ConfigError;
 use holdfast_connections::listen::ListenError;
@@ -37,7 +37,6 @@ pub(crate) fn of(error: &(dyn Error + 'static)) -> ServerExit {
         error.downcast_ref().map(|fatal: &FatalError| fatal.exit),
         error.downcast_ref().map(of_archive),
         error.downcast_ref().map(of_backup_key),
-        error.downcast_ref().map(of_backup_key_service),
         error.downcast_ref().map(of_boot),
         error.downcast_ref().map(of_config),
         error.downcast_ref().map(of_data_dir),
@@ -78,6 +77,7 @@ fn of_boot(error: &BootError) -> ServerExit {
         BootError::Log(error) => of_log(error),
         BootError::LogDamaged(_) => LogDamaged,
         BootError::PeerTls(error) => of_tls(error),
+        BootError::StoreDamaged { damage, .. } if damage.is_disk_failure() => Other,
         BootError::Unlock(error) => of_unlock(error),
         BootError::Audit(StartError::StrictWithoutSink | StartError::DuplicateSink(_))
         | BootError::Force(_)
@@ -104,10 +104,12 @@ fn of_bootstrap(error: &BootstrapError) -> ServerExit {
         | BootstrapError::Identity(_)
         | BootstrapError::Service(ServiceError::Runtime(_) | ServiceError::Tls(_)) => Other,
         BootstrapError::Config(_)
-        | BootstrapError::DifferentClusters(..)
         | BootstrapError::OtherProfile { .. }
         | BootstrapError::Service(_) => Settings,
-        BootstrapError::Unreachable(_) | BootstrapError::NotAdded { .. } => CannotJoin,
+        // An old DNS record may lead to an address that a member of another cluster has now.
+        BootstrapError::DifferentClusters(..)
+        | BootstrapError::Unreachable(_)
+        | BootstrapError::NotAdded { .. } => CannotJoin,
         BootstrapError::Wiped { .. } => Wiped,
         BootstrapError::Emptied { .. } => Emptied,
     }
@@ -130,6 +132,7 @@ fn of_tls(error: &TlsSetupError) -> ServerExit {
     }
 }
 
+/// A refused key is not permanent here, but only after `startup::confirm_refusal`.
 fn of_unlock(error: &UnlockError) -> ServerExit {
     match error {
         UnlockError::DataDir(error) => of_data_dir(error),
@@ -137,11 +140,6 @@ fn of_unlock(error: &UnlockError) -> ServerExit {
         | UnlockError::KeyInside { .. }
         | UnlockError::Remains(_)
         | UnlockError::Unencrypted(_) => Settings,
-        UnlockError::Unwrap(error) | UnlockError::Wrap(error) | UnlockError::RecoveryKey(error)
-            if error.is_permanent() =>
-        {
-            Settings
-        }
         UnlockError::Lost(_) | UnlockError::Keyring(KeyringError::Damaged(_)) => Data,
         _ => Other,
     }
@@ -160,10 +158,6 @@ fn of_backup_key(error: &KeyError) -> ServerExit {
         KeyError::Required | KeyError::Source(_) => Settings,
         _ => Other,
     }
-}
-
-fn of_backup_key_service(error: &backup_key::ServiceError) -> ServerExit {
-    if error.is_permanent { Settings } else { Other }
 }
 
 fn of_data_dir(error: &DataDirError) -> ServerExit {
@@ -205,5 +199,30 @@ fn of_publication(error: &PublishError) -> ServerExit {
     match error {
         PublishError::Removed | PublishError::Level(_) => Settings,
         PublishError::Wiped => Wiped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+
+    #[test]
+    fn a_failed_read_of_the_store_is_not_permanent_but_a_missing_file_is() {
+        let exit_after = |errno: Errno| {
+            let (path, source) = ("store".into(), errno.into());
+            of(&BootError::StoreDamaged {
+                damage: Box::new(OpenError::Io { path, source }.into()),
+                reason: "no other member is known",
+            })
+        };
+        assert_eq!(exit_after(Errno::IO), Other);
+        assert_eq!(exit_after(Errno::NOENT), Data);
+    }
+
+    #[test]
+    fn a_response_from_another_cluster_is_not_permanent_for_a_joining_member() {
+        let error = BootError::from(BootstrapError::DifferentClusters(1, 2));
+        assert_eq!(of(&error), CannotJoin);
     }
 }

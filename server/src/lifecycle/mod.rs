@@ -180,6 +180,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let (rejection_tx, rejection_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::while_waiting(&config)?;
     let key = startup::wait_for_root_key(&config, &notifier)?;
+    startup::fetch_backup_key(backup_keys.as_ref())?;
     backup_keys::start(backup_keys.clone())?;
     let Booted {
         node,

@@ -4,10 +4,13 @@
 use super::notify::Notifier;
 use super::{initial_setup, sandbox};
 use crate::background::store_repair::wait_for_peers_file;
-use crate::boot::keyring::KeyringKey;
+use crate::boot::keyring::{KeyringKey, UnlockError};
+use holdfast_backup::file::encryption::KeySet;
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, awaits_promotion, not_ready_reason};
+use holdfast_node::lifecycle::FatalError;
+use holdfast_proto::ServerExit;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +25,43 @@ const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long startup waits for the log's reserved segment. A slow disk may complete it later.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESERVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const ROOT_KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often in a row a key must be refused for a permanent exit. One refusal can be a throttled
+/// request, a Vault that still loads its mounts, or a key file that is being written.
+const KEY_REFUSALS_MIN: u32 = 5;
+
+/// Repeats `attempt` while its error is a refusal of the key. Fails with a permanent exit code if
+/// the refusals continue, and otherwise returns the first other result.
+fn confirm_refusal<T, E: std::error::Error>(
+    attempt: impl Fn() -> Result<T, E>,
+    is_refusal: impl Fn(&E) -> bool,
+) -> Result<Result<T, E>, FatalError> {
+    let mut refusals = 0;
+    loop {
+        let error = match attempt() {
+            Err(error) if is_refusal(&error) => error,
+            other => return Ok(other),
+        };
+        refusals += 1;
+        if refusals == KEY_REFUSALS_MIN {
+            return Err(FatalError::new(ServerExit::Settings, error.to_string()));
+        }
+        tracing::warn!(%error, "a key was refused; trying again");
+        std::thread::sleep(KEY_RETRY_INTERVAL);
+    }
+}
+
+/// Fetches the backup key from its service, if there is one. An invalid key fails the startup,
+/// instead of the first snapshot. An unreachable service does not.
+pub(super) fn fetch_backup_key(keys: Option<&KeySet>) -> Result<(), AnyError> {
+    if let Some(keys) = keys.filter(|keys| keys.is_wrapping())
+        && let Err(error) = confirm_refusal(|| keys.refresh(), |error| error.is_permanent)?
+        && !error.is_transient
+    {
+        return Err(error.into());
+    }
+    Ok(())
+}
 
 /// Repeats [`KeyringKey::obtain`] for as long as the provider is unavailable. If the sandbox hides
 /// a token that has appeared meanwhile, the wait ends, so that the supervisor starts a new process.
@@ -32,7 +71,7 @@ pub(super) fn wait_for_root_key(
 ) -> Result<Option<KeyringKey>, AnyError> {
     let mut logged_at: Option<Instant> = None;
     loop {
-        match KeyringKey::obtain(config) {
+        match confirm_refusal(|| KeyringKey::obtain(config), UnlockError::is_refusal)? {
             Err(error) if error.is_transient() => {
                 sandbox::check_inputs(config)?;
                 if logged_at.is_none_or(|at| at.elapsed() >= LOG_REPEAT_INTERVAL) {
@@ -40,7 +79,7 @@ pub(super) fn wait_for_root_key(
                     tracing::warn!(%error, "waiting for the root key");
                     notifier.report_waiting(&format!("waiting for the root key: {error}"));
                 }
-                std::thread::sleep(ROOT_KEY_RETRY_INTERVAL);
+                std::thread::sleep(KEY_RETRY_INTERVAL);
             }
             result => {
                 if logged_at.is_some() {

@@ -31,8 +31,9 @@ impl KmsError {
         self.persistence == Persistence::Transient
     }
 
-    /// Whether the key is known to be wrong, deleted or retired. A missing file is neither
-    /// transient nor permanent: its path may be wrong, or its disk may be mounted later.
+    /// Whether a working source has answered that the key is wrong, deleted or retired. One such
+    /// answer is no proof: a request may be throttled, or a file half written. A missing file is
+    /// neither transient nor permanent: its path may be wrong, or its disk may be mounted later.
     pub fn is_permanent(&self) -> bool {
         self.persistence == Persistence::Permanent
     }

@@ -66,7 +66,7 @@ fn sync(path: &Path) -> io::Result<()> {
 
 pub(crate) fn wrap(path: &Path, key: &[u8; 32]) -> Result<WrappedKey, KmsError> {
     let root = read(path)?.swap_remove(0);
-    sync(path).map_err(KmsError::permanent)?;
+    sync(path).map_err(KmsError::uncertain)?;
     // The library asks for room for padding.
     let mut output = [0; PAYLOAD_BYTES + 7];
     Ok(WrappedKey {

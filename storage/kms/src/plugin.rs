@@ -100,6 +100,22 @@ pub(crate) async fn wrap(socket: &Path, key: &[u8; 32]) -> Result<WrappedKey, Km
 }
 
 pub(crate) async fn unwrap_key(socket: &Path, wrapped: &WrappedKey) -> Result<Vec<u8>, KmsError> {
+    let refusal = match decrypt(socket, wrapped).await {
+        Err(error) if error.is_permanent() => error,
+        outcome => return outcome,
+    };
+    // Plugins report a wrong key, an outage and a rate limit alike as `Unknown`, and may report a
+    // cached health. So the key is at fault only if the plugin decrypts another ciphertext now.
+    let control = async { decrypt(socket, &wrap(socket, &[0; 32]).await?).await };
+    match control.await {
+        Ok(_) => Err(refusal),
+        Err(failure) => Err(KmsError::transient(format!(
+            "{refusal}; a test of the plugin has failed too: {failure}"
+        ))),
+    }
+}
+
+async fn decrypt(socket: &Path, wrapped: &WrappedKey) -> Result<Vec<u8>, KmsError> {
     let stored =
         EncryptResponse::decode(wrapped.payload.as_slice()).map_err(|_| KmsError::damaged())?;
     let request = DecryptRequest {
@@ -108,17 +124,8 @@ pub(crate) async fn unwrap_key(socket: &Path, wrapped: &WrappedKey) -> Result<Ve
         key_id: wrapped.key_id.clone(),
         annotations: stored.annotations,
     };
-    // Plugins report both an outage and a wrong key as `Unknown`. Only their health tells which.
-    let health = current_id(socket).await;
-    let response = call::<_, DecryptResponse>(socket, DECRYPT, request).await;
-    response
-        .map(|response| response.plaintext)
-        .map_err(|error| match health {
-            Err(unhealthy) => unhealthy,
-            // The plugin has this key, and may report a cached health during an outage.
-            Ok(id) if id == wrapped.key_id && error.is_permanent() => KmsError::uncertain(error),
-            Ok(_) => error,
-        })
+    let response: DecryptResponse = call(socket, DECRYPT, request).await?;
+    Ok(response.plaintext)
 }
 
 /// A random id for a request, which plugins write to their logs.

@@ -19,7 +19,8 @@ const EXPECTED_PRIVATE: &str =
 
 fn read_der(path: &Path, expected: &str) -> Result<Zeroizing<Vec<u8>>, KmsError> {
     let text = read_file(path).map_err(KmsError::uncertain)?;
-    let block = pem::parse(text.as_bytes()).map_err(|_| KmsError::permanent(expected))?;
+    // An agent may have written only a part of the file so far.
+    let block = pem::parse(text.as_bytes()).map_err(|_| KmsError::uncertain(expected))?;
     Ok(Zeroizing::new(block.into_contents()))
 }
 

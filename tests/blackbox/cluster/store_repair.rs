@@ -260,6 +260,18 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
     fs::remove_dir_all(data.join("store")).unwrap();
     fs::rename(data.join("copy"), data.join("store")).unwrap();
     damage_log_entry(&data, "Xv5%Jk7&");
+    // While the store cannot be opened for another reason than damage, the member is not given up.
+    let generations = fs::read_dir(data.join("store")).unwrap().flatten();
+    let mut folders = generations.map(|entry| entry.path());
+    let generation = folders.find(|path| path.join("segments").exists());
+    let obstacle = generation.unwrap().join("fingerprint");
+    fs::create_dir(&obstacle).unwrap();
+    let exit = cluster.try_restart(0).unwrap_err();
+    assert!(
+        exit.code() == Some(1) && exit.logged("fingerprint"),
+        "{exit:#?}"
+    );
+    fs::remove_dir(obstacle).unwrap();
     let exit = cluster.try_restart(0).unwrap_err();
     assert_eq!(exit.code(), Some(88), "{exit:#?}");
     assert!(

@@ -5,11 +5,24 @@ use crate::clients::kubernetes::BUILD_FLAGS;
 use holdfast_harness::{Running, go_build, holdfast_only, security::Site};
 use std::{os::unix::net::UnixStream, process::Command};
 
+fn site_with_plugin() -> Site {
+    let site = Site::new();
+    let arguments = [&BUILD_FLAGS[..], &["./kms-plugin"]].concat();
+    go_build("clients/kubernetes-client", &arguments, &site.path(""));
+    site
+}
+
 /// Starts a plugin that encrypts with the first of `key_ids`, and decrypts with all of them.
 /// Without keys, it reports an outage.
 fn start_plugin(site: &Site, key_ids: &[&str]) -> Running {
-    let (program, socket) = (site.path("kms-plugin"), site.path("kms.sock"));
-    let plugin = Running::start(Command::new(program).arg(&socket).args(key_ids));
+    start_throttling_plugin(site, key_ids, 0)
+}
+
+/// Like [`start_plugin`], but this many calls of `Decrypt` fail first.
+fn start_throttling_plugin(site: &Site, key_ids: &[&str], throttled: u32) -> Running {
+    let (mut command, socket) = (Command::new(site.path("kms-plugin")), site.path("kms.sock"));
+    command.env("THROTTLED_DECRYPTS", throttled.to_string());
+    let plugin = Running::start(command.arg(&socket).args(key_ids));
     wait_until("the plugin listens", || {
         UnixStream::connect(&socket).is_ok()
     });
@@ -20,9 +33,7 @@ fn start_plugin(site: &Site, key_ids: &[&str]) -> Running {
 #[ignore = "needs go"]
 fn a_member_survives_outages_of_its_plugin_and_rotates_to_its_new_key() {
     holdfast_only!();
-    let site = Site::new();
-    let arguments = [&BUILD_FLAGS[..], &["./kms-plugin"]].concat();
-    go_build("clients/kubernetes-client", &arguments, &site.path(""));
+    let site = site_with_plugin();
     let plugin = start_plugin(&site, &["old"]);
     let flag = format!("--encryption-key=kms:{}", site.path("kms.sock").display());
     let mut member = Member::start(&site, &[&flag]);
@@ -62,4 +73,22 @@ fn a_member_survives_outages_of_its_plugin_and_rotates_to_its_new_key() {
     drop(plugin);
     let _plugin = start_plugin(&site, &["other"]);
     member.fails_to_restart("kms key new", "no such key");
+}
+
+#[test]
+#[ignore = "needs go"]
+fn a_member_starts_although_its_plugin_has_rotated_and_throttles() {
+    holdfast_only!();
+    let site = site_with_plugin();
+    let mut plugin = start_plugin(&site, &["first"]);
+    let flag = format!("--encryption-key=kms:{}", site.path("kms.sock").display());
+    let mut member = Member::start(&site, &[&flag]);
+    // The second number lasts for more attempts than confirm a wrong key.
+    for (key_ids, throttled) in [(["second", "first"], 1), (["third", "second"], 12)] {
+        member.tls_server.server.kill();
+        drop(plugin);
+        plugin = start_throttling_plugin(&site, &key_ids, throttled);
+        member.restart_during(|wait_logged| wait_logged("rate exceeded"));
+        member.rotate_to(key_ids[0]);
+    }
 }

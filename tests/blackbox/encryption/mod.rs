@@ -7,6 +7,8 @@ mod kms_plugin;
 #[cfg(feature = "all")]
 mod members;
 #[cfg(feature = "all")]
+mod passing_refusals;
+#[cfg(feature = "all")]
 mod rotation;
 mod search;
 #[cfg(feature = "all")]

@@ -4,6 +4,7 @@
 // Usage: kms-plugin SOCKET KEY_ID...
 //
 // The first key encrypts, and all decrypt. Without keys, the plugin is unhealthy.
+// THROTTLED_DECRYPTS says how many calls of Decrypt fail first, while the plugin reports health.
 package main
 
 import (
@@ -14,6 +15,8 @@ import (
 	"log"
 	"os"
 	"slices"
+	"strconv"
+	"sync/atomic"
 	"time"
 
 	"k8s.io/kms/pkg/service"
@@ -21,6 +24,8 @@ import (
 
 // The "cipher" is a one-time pad in this annotation, so a client that loses annotations fails.
 const padAnnotation = "pad.kms.test"
+
+var throttledDecrypts atomic.Int64
 
 type keyIDs []string
 
@@ -44,6 +49,9 @@ func (ids keyIDs) Encrypt(_ context.Context, _ string, data []byte) (*service.En
 }
 
 func (ids keyIDs) Decrypt(_ context.Context, _ string, request *service.DecryptRequest) ([]byte, error) {
+	if throttledDecrypts.Add(-1) >= 0 {
+		return nil, errors.New("rate exceeded")
+	}
 	if !slices.Contains(ids, request.KeyID) {
 		return nil, errors.New("no such key")
 	}
@@ -51,6 +59,8 @@ func (ids keyIDs) Decrypt(_ context.Context, _ string, request *service.DecryptR
 }
 
 func main() {
+	count, _ := strconv.ParseInt(os.Getenv("THROTTLED_DECRYPTS"), 10, 64)
+	throttledDecrypts.Store(count)
 	// A killed plugin leaves its socket behind.
 	os.Remove(os.Args[1])
 	log.Fatal(service.NewGRPCService(os.Args[1], time.Minute, keyIDs(os.Args[2:])).ListenAndServe())
