@@ -49,8 +49,8 @@ const ANY_KEY: u64 = 0;
 /// * If several owners are on the path, the nearest to the certificate counts. But if a CA of the
 ///   files, or a CA of another owner, is above it, the certificate is refused.
 /// * A CA of the listener's files counts only if its key has no owner, and no owned CA issued it.
-///   So a file with all CAs does not give the owners' certificates more rights. But remove the
-///   owner's CAs from it: they count again when the owner gives them up.
+///   So a file with all CAs does not give the owners' certificates more rights. Such a CA would
+///   count again when the owner gives it up, so the caller must [bar](Self::bar) each [`SharedCa`].
 /// * An owner revokes a certificate by replacing the CA, or by deleting the user that it names. If
 ///   the listener's revocation lists include one that the CA signed, it applies, too. Without one,
 ///   certificates are accepted, whatever [`crate::CrlUnknown`] says.
@@ -66,8 +66,21 @@ const ANY_KEY: u64 = 0;
 #[derive(Default)]
 pub struct OwnedCas {
     index: RwLock<CaIndex>,
+    /// See [`Self::bar`].
+    barred: RwLock<BTreeSet<KeyHash>>,
     /// Randomly seeded, so that a tenant cannot construct CAs whose names collide.
     hasher: RandomState,
+}
+
+/// A file CA that is, or has been, an owner's CA, or above or below one in a chain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedCa {
+    /// The subject of the file CA.
+    pub subject: String,
+    /// `None` if the owner has given its CA up.
+    pub owner: Option<u32>,
+    /// SHA-256 of the public key with which the owner could issue certificates of the files' CAs.
+    pub key_sha256: [u8; 32],
 }
 
 #[derive(Default)]
@@ -182,6 +195,20 @@ impl OwnedCas {
         self.index.read().generation
     }
 
+    /// From now on, no file CA accepts a certificate that has one of these CA keys on its path.
+    pub fn bar(&self, keys_sha256: impl IntoIterator<Item = [u8; 32]>) {
+        self.barred.write().extend(keys_sha256);
+    }
+
+    /// All keys that were given to [`Self::bar`].
+    pub fn barred(&self) -> BTreeSet<[u8; 32]> {
+        self.barred.read().clone()
+    }
+
+    pub(crate) fn is_barred(&self, key: &KeyHash) -> bool {
+        self.barred.read().contains(key)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.index.read().owners.is_empty()
     }
@@ -193,6 +220,9 @@ impl OwnedCas {
     /// Whether a certificate belongs to `owner`. `issuer_keys` is its path, from its issuer up to
     /// the trusted CA. That CA must belong to `owner`, and no CA below it may have an owner.
     pub(crate) fn is_nearest_owner(&self, owner: Option<u32>, issuer_keys: &[KeyHash]) -> bool {
+        if owner.is_none() && issuer_keys.iter().any(|key| self.is_barred(key)) {
+            return false;
+        }
         let index = self.index.read();
         let Some((ca, intermediates)) = issuer_keys.split_last() else {
             return owner.is_none();
@@ -264,6 +294,19 @@ impl OwnedCas {
             .filter_map(|(other, position)| index.owners.get(&other)?.get(usize::from(position)))
             .filter_map(|ca| parse(&ca.intermediate.as_ref()?.der).ok())
             .any(|cert| is_signed_by(&cert, parent.public_key().raw))
+    }
+
+    /// The owner and the key of each CA that `parent` has issued.
+    pub(crate) fn issued_by(&self, parent: &AnchorDetails) -> Vec<(u32, KeyHash)> {
+        let name = self.hasher.hash_one(parent.subject_der.as_slice());
+        let index = self.index.read();
+        let issued = |(owner, position): (u32, u8)| {
+            let ca = index.owners.get(&owner)?.get(usize::from(position))?;
+            let cert = parse(&ca.intermediate.as_ref()?.der).ok()?;
+            is_signed_by(&cert, &parent.spki).then(|| (owner, key_hash(&ca.spki)))
+        };
+        let named = candidates(&index.by_parent, name, ANY_KEY);
+        named.filter_map(issued).collect()
     }
 
     fn parse_cas(

@@ -27,7 +27,7 @@ use crate::crl::Crls;
 use crate::error::{CertRejection, TlsError, Warning};
 use crate::identity::{CertificateIdentity, borrowed_chain};
 use crate::key_material::{self, Side, unix_time};
-use crate::owned_cas::OwnedCas;
+use crate::owned_cas::{OwnedCas, SharedCa};
 use crate::peer_certificates::{self, PeerCertificates};
 use crate::provider::provider;
 use crate::role::HolderRole;
@@ -371,13 +371,12 @@ impl ServerTls {
         &self.spec.owned
     }
 
-    /// The subject and owner of each file CA whose key a tenant has registered too. Such a CA would
-    /// get the platform's rights when the tenant removes it, so the operator should delete it from
-    /// the file.
-    pub fn file_cas_with_owner(&self) -> Vec<(String, u32)> {
+    /// The file CAs that are, or have been, related to a CA with an owner. The operator should
+    /// delete them from the file.
+    pub fn shared_cas(&self) -> Vec<SharedCa> {
         let loaded = self.loaded.load();
         let clients = loaded.clients.as_ref();
-        clients.map_or_else(Vec::new, |clients| clients.cas_with_owner())
+        clients.map_or_else(Vec::new, |clients| clients.shared_cas())
     }
 
     /// Certificates of this member and of connected members that are refused, or will be soon, by

@@ -25,7 +25,7 @@ use crate::error::{CertRejection, TlsError, Warning};
 use crate::identity::{CertificateIdentity, Issuers, LeafNames};
 use crate::key_material::{is_signed_by, may_sign, parse, printable, system_time, unix_time};
 use crate::member::MemberRules;
-use crate::owned_cas::OwnedCas;
+use crate::owned_cas::{OwnedCas, SharedCa};
 use crate::provider::provider;
 use crate::settings::{EkuPolicy, ServerTlsSettings};
 
@@ -330,30 +330,23 @@ impl TrustStore {
     /// of its owner, or the platform's for a file CA.
     fn has_rights_of_ca(&self, ca: &AnchorDetails, issuer_keys: &[KeyHash]) -> bool {
         self.owned.is_nearest_owner(ca.owner, issuer_keys)
-            && (ca.owner.is_some() || !self.is_below_owned(ca, MAX_ANCESTOR_DEPTH))
+            && (ca.owner.is_some() || self.owner_above(ca, MAX_ANCESTOR_DEPTH).is_none())
     }
 
-    /// Whether an owned CA issued the file CA `ca`, directly or through other file CAs. A tenant
-    /// then controls `ca`, so it must not get the platform's rights.
-    fn is_below_owned(&self, ca: &AnchorDetails, max_depth: usize) -> bool {
-        let Some(der) = ca
-            .subordinate_der
-            .as_ref()
-            .filter(|_| !self.owned.is_empty())
-        else {
-            return false;
-        };
-        let Ok(cert) = parse(der) else {
-            return false;
-        };
+    /// The owner whose CA issued the file CA `ca`, directly or through other file CAs. That tenant
+    /// controls `ca`, so it must not get the platform's rights.
+    fn owner_above(&self, ca: &AnchorDetails, max_depth: usize) -> Option<u32> {
+        let der = ca.subordinate_der.as_ref();
+        let der = der.filter(|_| !self.owned.is_empty())?;
+        let cert = parse(der).ok()?;
         let (owned, _) = self.owned.issuers(&[CertificateDer::from(der.as_slice())]);
-        let above = self.cas.details.iter().filter(|above| {
-            above.subject_der == cert.issuer().as_raw()
-                && (self.owned.owner_of(&above.key_sha256).is_some()
-                    || (max_depth > 0 && self.is_below_owned(above, max_depth - 1)))
-        });
-        let mut above = owned.details.iter().chain(above);
-        above.any(|above| is_signed_by(&cert, &above.spki))
+        let in_files = self.cas.details.iter();
+        let in_files = in_files.filter(|above| above.subject_der == cert.issuer().as_raw());
+        owned.details.iter().chain(in_files).find_map(|above| {
+            let owner = self.owned.owner_of(&above.key_sha256);
+            let owner = owner.or_else(|| self.owner_above(above, max_depth.checked_sub(1)?));
+            owner.filter(|_| is_signed_by(&cert, &above.spki))
+        })
     }
 
     /// Verifies an identity again at a later time.
@@ -384,7 +377,8 @@ impl TrustStore {
         let is_below_owned = || {
             let mut cas = self.cas.details.iter();
             cas.any(|ca| {
-                keys.last() == Some(&ca.key_sha256) && self.is_below_owned(ca, MAX_ANCESTOR_DEPTH)
+                keys.last() == Some(&ca.key_sha256)
+                    && self.owner_above(ca, MAX_ANCESTOR_DEPTH).is_some()
             })
         };
         let is_same = self.owned.is_nearest_owner(identity.ca_owner, keys)
@@ -395,11 +389,23 @@ impl TrustStore {
         self.verify_again(identity, now)
     }
 
-    /// The subject and owner of each file CA that is ignored because its key has an owner.
-    pub(crate) fn cas_with_owner(&self) -> Vec<(String, u32)> {
-        let cas = self.cas.details.iter();
-        cas.filter_map(|ca| Some((ca.subject(), self.owned.owner_of(&ca.key_sha256)?)))
-            .collect()
+    pub(crate) fn shared_cas(&self) -> Vec<SharedCa> {
+        let mut found = Vec::new();
+        for ca in &self.cas.details {
+            let shared = |owner, key_sha256| SharedCa {
+                subject: ca.subject(),
+                owner,
+                key_sha256,
+            };
+            let owner = self.owned.owner_of(&ca.key_sha256);
+            let owner = owner.or_else(|| self.owner_above(ca, MAX_ANCESTOR_DEPTH));
+            if owner.is_some() || self.owned.is_barred(&ca.key_sha256) {
+                found.push(shared(owner, ca.key_sha256));
+            }
+            let below = self.owned.issued_by(ca).into_iter();
+            found.extend(below.map(|(owner, key)| shared(Some(owner), key)));
+        }
+        found
     }
 
     pub(crate) fn ca_name_hashes(&self) -> Vec<[u8; 32]> {

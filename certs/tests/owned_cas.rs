@@ -184,11 +184,13 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     // While no tenant has registered the root, all CAs in the file belong to the platform.
     let live = fixture.identity(&leaf(&below)).await;
     assert_eq!(live.ca_owner, None);
-    assert_eq!(fixture.tls.file_cas_with_owner(), []);
+    assert_eq!(fixture.tls.shared_cas(), []);
 
     assert_eq!(register(&fixture.owned, 1, [root.der()]), []);
-    let expected = [("CN=root of one".to_owned(), 1)];
-    assert_eq!(fixture.tls.file_cas_with_owner(), expected);
+    let shared = fixture.tls.shared_cas();
+    let subjects = Vec::from_iter(shared.iter().map(|ca| &ca.subject));
+    assert_eq!(subjects, ["CN=below", "CN=root of one", "CN=middle"]);
+    assert!(shared.iter().all(|ca| ca.owner == Some(1)));
     assert_eq!(fixture.owner(&leaf(&root)).await, Some(1));
     let complete = chain(leaf(&below), &[&below.pem, &middle.pem]);
     assert_eq!(fixture.owner(&complete).await, Some(1));
@@ -204,6 +206,48 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     let next = RawCa::new("root of one");
     assert_eq!(register(&fixture.owned, 1, [root.der(), next.der()]), []);
     assert_eq!(fixture.owner(&leaf(&root)).await, Some(1));
+}
+
+#[tokio::test]
+async fn a_barred_ca_does_not_count_as_a_file_ca_after_its_owner_has_given_it_up() {
+    let pki = Pki::new();
+    let [same, reissued, above] = ["same", "reissued", "above"].map(RawCa::new);
+    let issued_by_owner = above.intermediate("issued by an owner", 7);
+    let issued_by_file = pki.client_ca.intermediate("issued by a file CA", 8);
+    let other_certificate = cross_signed(&reissued, &RawCa::new("unrelated"));
+    let file = [
+        pki.client_ca.pem.as_str(),
+        &same.pem,
+        &other_certificate,
+        &issued_by_owner.pem,
+    ];
+    pki.write("client-ca.crt", file.concat());
+    let owners = [
+        (1, &same),
+        (2, &reissued),
+        (3, &above),
+        (4, &issued_by_file),
+    ];
+    let fixture = Fixture::with(pki, &owners, |_| {});
+    let shared = fixture.tls.shared_cas();
+    let found = Vec::from_iter(shared.iter().filter_map(|ca| ca.owner));
+    assert_eq!(found, [4, 1, 2, 3]);
+
+    fixture.owned.bar(shared.iter().map(|ca| ca.key_sha256));
+    for owner in found {
+        fixture.owned.remove(owner);
+    }
+    for leaf in [
+        same.client("root"),
+        reissued.client("root"),
+        issued_by_owner.client("root"),
+        chain(issued_by_file.client("root"), &[&issued_by_file.pem]),
+    ] {
+        assert_eq!(fixture.refusal(&leaf).await, CertRejection::UnknownIssuer);
+    }
+    let of_platform = fixture.pki.client_ca.client("root");
+    assert_eq!(fixture.owner(&of_platform).await, None);
+    assert_eq!(fixture.tls.shared_cas().len(), 3);
 }
 
 /// The files, or another owner, may have a valid certificate of the same key.

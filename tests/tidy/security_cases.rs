@@ -104,6 +104,7 @@ const CASES: &[&str] = &[
     "Password: 10 MiB",
     "Certificates: an anchor that is no CA",
     "Certificates: the holder of an owned CA's key",
+    "Certificates: a tenant gives up a CA that the platform trusts",
     "Certificates: revocation lists as a weapon",
     "Requests: small to send, large to answer",
     "Requests: one that keeps all others from writing",

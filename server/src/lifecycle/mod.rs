@@ -20,6 +20,7 @@ use crate::listeners::client_listeners::ClientListener;
 use crate::listeners::root_socket::RootSocket;
 use crate::listeners::serve::Listener;
 use crate::metrics::Metrics;
+use crate::security::barred_cas::BarredCas;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
@@ -203,6 +204,10 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let tenants = Arc::new(TenantConnections::default());
     let known_tenants = tenants.start(&node);
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;
+    let barred_cas = tls
+        .as_ref()
+        .map(|it| BarredCas::load(&it.tls, data_dir.root()));
+    let barred_cas = barred_cas.transpose()?;
     let listeners = client_sockets.listeners(tls.as_ref())?;
     export_certificate_expiries(&node, &metrics, tls.as_deref());
     let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
@@ -223,6 +228,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         metrics: &metrics,
         data_dir: &data_dir,
         tls: tls.as_deref(),
+        barred_cas,
         tenants: tenants.clone(),
         notifier: &notifier,
     };

@@ -6,6 +6,7 @@ use super::notify::Notifier;
 use super::stop_signals::StopSignals;
 use super::{AnyError, sandbox};
 use crate::metrics::Metrics;
+use crate::security::barred_cas::BarredCas;
 use crate::security::profile_upgrade;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
@@ -60,6 +61,7 @@ pub(super) struct Supervisor<'a> {
     pub(super) metrics: &'a Arc<Metrics>,
     pub(super) data_dir: &'a DataDir,
     pub(super) tls: Option<&'a ListenerTls>,
+    pub(super) barred_cas: Option<BarredCas<'a>>,
     pub(super) tenants: Arc<TenantConnections>,
     pub(super) notifier: &'a Notifier,
 }
@@ -187,7 +189,9 @@ impl Supervisor<'_> {
                 "its TLS files for clients",
                 tls.poll(self.metrics, clock_was_set),
             );
-            failures.record("a CA of --trusted-ca-file", tls::check_platform_cas(tls));
+        }
+        if let Some(barred_cas) = &self.barred_cas {
+            failures.record("a CA of --trusted-ca-file", barred_cas.update());
         }
         if let Some(tls) = &self.node.cluster.tls {
             record(

@@ -1,5 +1,6 @@
 //! TLS of the listeners, the tenant and user of a connection, and the upgrade of the profile.
 
+pub(crate) mod barred_cas;
 pub(crate) mod client_ca_expiry;
 pub(crate) mod client_identity;
 pub(crate) mod profile_upgrade;

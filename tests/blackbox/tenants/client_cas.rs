@@ -153,7 +153,15 @@ async fn copies_of_a_subject_do_not_lock_out_clients_without_a_key_identifier() 
 }
 
 /// A new connection of `root` of this CA to a member.
-async fn connect(cluster: &Cluster, member: usize, ca: &TestCa) -> Raw {
+pub(super) async fn connect(cluster: &Cluster, member: usize, ca: &TestCa) -> Raw {
+    try_connect(cluster, member, ca).await.unwrap()
+}
+
+pub(super) async fn try_connect(
+    cluster: &Cluster,
+    member: usize,
+    ca: &TestCa,
+) -> Result<Raw, String> {
     let dir = tempfile::tempdir().unwrap();
     ca.issue(&TestLeaf::client("root"))
         .unwrap()
@@ -169,7 +177,6 @@ async fn connect(cluster: &Cluster, member: usize, ca: &TestCa) -> Raw {
     Dial::tls(cluster.member(member).port(), tls.unwrap())
         .raw()
         .await
-        .unwrap()
 }
 
 #[tokio::test]

@@ -51,6 +51,8 @@ mod resources;
 #[cfg(feature = "all")]
 mod scale;
 #[cfg(feature = "all")]
+mod shared_cas;
+#[cfg(feature = "all")]
 mod shared_work;
 #[cfg(feature = "all")]
 mod slow_snapshots;

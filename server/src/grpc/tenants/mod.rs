@@ -14,6 +14,7 @@ use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected_result;
 use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
+use crate::security::barred_cas;
 use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Policy};
 use holdfast_config::Config;
@@ -258,6 +259,9 @@ impl<'a> TenantsService<'a> {
             if !wire.force {
                 self.check_empty(&wire.name).await?;
             }
+            if let Ok((id, _)) = self.record_named(&wire.name) {
+                self.check_cas_not_shared(id)?;
+            }
             let action = format!("delete, with a grace period of {grace} seconds");
             let change = TenantChange::Delete {
                 name: wire.name.clone(),
@@ -307,6 +311,7 @@ impl<'a> TenantsService<'a> {
                     .ok_or_else(|| refused(TenantError::NotFound))?;
                 (id, record.clone())
             };
+            self.check_cas_not_shared(id)?;
             let request = RegistrationRequest {
                 applicant: Applicant::Platform,
                 client_ca_pem: &wire.client_ca_pem,
@@ -365,6 +370,7 @@ impl<'a> TenantsService<'a> {
             let record = self.own_record()?;
             // The command applies only to this record, so a removed CA cannot register itself.
             self.connection.check_ca_in(&record)?;
+            self.check_cas_not_shared(self.tenant.id)?;
             let request = RegistrationRequest {
                 applicant: Applicant::Tenant,
                 client_ca_pem: &wire.client_ca_pem,
@@ -485,6 +491,11 @@ impl<'a> TenantsService<'a> {
             tls: self.connection.tls.as_ref().map(|tls| &tls.tls),
             now: SystemTime::now(),
         }
+    }
+
+    fn check_cas_not_shared(&self, id: TenantId) -> Result<(), Status> {
+        let listener = self.connection.tls.as_ref();
+        listener.map_or(Ok(()), |it| barred_cas::check_not_shared(&it.tls, id))
     }
 
     /// Avoids creating a tenant whose CAs cannot be registered afterwards.

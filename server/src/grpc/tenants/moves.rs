@@ -196,6 +196,7 @@ impl TenantsService<'_> {
         let (node, tenant) = (self.connection.node(), self.check_start(id, wire)?);
         let level = self.state.tenants.members().level();
         check_movable(&tenant).map_err(status)?;
+        self.check_cas_not_shared(id)?;
         let mut new_move = Move {
             id: crate::moves::new_move_id(),
             source_cluster: self.identity.cluster,

@@ -287,17 +287,6 @@ pub(crate) fn warn_of_crl_expiry(of: &'static str, report: &TlsLoadReport) {
     }
 }
 
-/// Fails if the file of the platform's CAs has the CA of a tenant. That CA is ignored there only as
-/// long as it is registered, and the tenant itself can end that.
-pub(crate) fn check_platform_cas(clients: &ListenerTls) -> Result<(), String> {
-    match clients.tls.file_cas_with_owner().first() {
-        None => Ok(()),
-        Some((subject, _)) => Err(format!(
-            "{subject:?} belongs to a tenant, and gets the platform's rights when the tenant unregisters it: remove it from the file"
-        )),
-    }
-}
-
 /// Messages about certificates and revocation lists that have expired or soon will.
 pub(crate) fn expiry_warnings(
     clients: Option<&ListenerTls>,
