@@ -95,14 +95,17 @@ impl LockedDirectory {
         SeedFile::new(self.data_dir.root(), kind, self.keyring.clone())
     }
 
-    pub(super) fn open_log(&self, config: &Config) -> Result<RaftLog<RealDisk>, BootError> {
+    pub(super) fn log_disk(&self) -> Result<RealDisk, BootError> {
         let log_dir = self.data_dir.log_dir();
-        let disk = RealDisk::open(log_dir).map_err(|source| BootError::LogDir {
+        RealDisk::open(log_dir).map_err(|source| BootError::LogDir {
             path: log_dir.to_owned(),
             source,
-        })?;
+        })
+    }
+
+    pub(super) fn open_log(&self, config: &Config) -> Result<RaftLog<RealDisk>, BootError> {
         let (log, recovered) = RaftLog::open(
-            disk,
+            self.log_disk()?,
             LogOptions {
                 segment_bytes: SEGMENT_BYTES,
                 sync: !config.unsafe_no_fsync,

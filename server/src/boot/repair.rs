@@ -9,7 +9,6 @@ use holdfast_node::Node;
 use holdfast_state::{Membership, RestoreError};
 use holdfast_storage::backend::{OpenError, ReadError, Store};
 use holdfast_storage::datadir::{DataDir, PeersFile};
-use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogError, RaftLog};
 use rustix::io::Errno;
 
@@ -72,8 +71,8 @@ impl LockedDirectory {
             opened => return Ok((opened?, false)),
         };
         let opened = match Store::open(&self.data_dir.store_dir(), self.store_options(config)) {
-            // The next start may open the store and cut the log, so the member is not lost yet.
-            Err(error @ OpenError::Io { .. }) if !error.is_damage() => return Err(error.into()),
+            // The next start may be able to cut the log, so the member must not be given up.
+            Err(error) if !error.is_damage() => return Err(error.into()),
             opened => opened,
         };
         // Do not cut after a snapshot that the log has not recorded: it may contradict the log's
@@ -81,9 +80,8 @@ impl LockedDirectory {
         if let Ok((_, opened)) = opened
             && !opened.installed
             && opened.applied.index > FOUNDING_INDEX
-            && let Ok(disk) = RealDisk::open(self.data_dir.log_dir())
             && let LogError::Damaged { file, offset, .. } = &error
-            && RaftLog::cut_damage(&disk, opened.applied)?
+            && RaftLog::cut_damage(&self.log_disk()?, opened.applied)?
         {
             let (file, index) = (file.display(), opened.applied.index);
             tracing::error!(%file, offset, index, "cut away a damaged part of the raft log, whose entries the store has. Check the disk");

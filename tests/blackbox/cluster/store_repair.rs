@@ -281,6 +281,29 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_can_be_cut_is_not_given_up_while_the_store_cannot_be_opened() {
+    holdfast_only!();
+    let options = ClusterOptions::new().idle_neighbour().unencrypted();
+    let mut cluster = Cluster::start(1, options);
+    let data = cluster.member(0).data_dir().to_owned();
+    for value in ["Zq8#Lw2!", "second", "third"] {
+        write(&cluster, 0, value).await;
+    }
+    cluster.terminate(0);
+    damage_log_entry(&data, "Zq8#Lw2!");
+
+    // The lock stands for any passing failure, such as a full disk. After the code 88, the
+    // operator would delete the member's data.
+    let locked = Store::open(&data.join("store"), StoreOptions::default()).unwrap();
+    let exit = cluster.try_restart(0).unwrap_err();
+    assert_eq!(exit.code(), Some(1), "{exit:#?}");
+    assert!(exit.logged("in use by another process"), "{exit:#?}");
+    drop(locked);
+    cluster.restart(0);
+    expect_value(&cluster, 0, "third").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_needs_the_users_of_its_quarantined_default_tenant_gets_a_snapshot() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady().idle_neighbour());
