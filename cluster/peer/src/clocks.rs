@@ -17,11 +17,19 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Clock offsets of the other members, measured with each round trip. Clones share their state.
 #[derive(Clone, Default)]
 pub struct MemberClocks {
-    /// For each member, its clock offset in milliseconds (positive if ahead), and the time of the
-    /// measurement.
-    ahead: Arc<RwLock<HashMap<u64, (i64, Instant)>>>,
+    /// The last measurement of each member.
+    measurements: Arc<RwLock<HashMap<u64, Measurement>>>,
     /// Number of detected clock steps.
     step_count: Arc<AtomicU64>,
+}
+
+#[derive(Clone, Copy)]
+struct Measurement {
+    /// The offset of the member's clock in milliseconds, positive if ahead.
+    ahead: i64,
+    /// What the member's clock showed, in milliseconds since 1970.
+    peer_millis: u64,
+    at: Instant,
 }
 
 /// Change of an offset, in milliseconds, that counts as a clock step.
@@ -35,16 +43,21 @@ impl MemberClocks {
     }
 
     fn record_at(&self, member: u64, peer_millis: u64, took: Duration, now_millis: u64) {
-        let Ok(peer_millis) = i64::try_from(peer_millis) else {
+        let Ok(signed_millis) = i64::try_from(peer_millis) else {
             return;
         };
         if peer_millis == 0 || took > ROUND_TRIP_MAX {
             return;
         }
         let then = i64::try_from(now_millis).unwrap_or(i64::MAX) - took.as_millis() as i64 / 2;
-        let ahead = peer_millis.saturating_sub(then);
-        let before = self.ahead.write().insert(member, (ahead, Instant::now()));
-        let before = before.map_or(0, |(ahead, _)| ahead);
+        let ahead = signed_millis.saturating_sub(then);
+        let measurement = Measurement {
+            ahead,
+            peer_millis,
+            at: Instant::now(),
+        };
+        let before = self.measurements.write().insert(member, measurement);
+        let before = before.map_or(0, |it| it.ahead);
         if before.abs_diff(ahead) > CLOCK_STEP_MILLIS_MIN {
             self.step_count.fetch_add(1, Ordering::Release);
         }
@@ -53,14 +66,14 @@ impl MemberClocks {
     /// Adjusts all offsets after this member's clock was set ahead by `by` milliseconds. New
     /// measurements take some time.
     pub fn adjust_for_own_clock_step(&self, by: i64) {
-        for (ahead, _) in self.ahead.write().values_mut() {
-            *ahead = ahead.saturating_sub(by);
+        for measurement in self.measurements.write().values_mut() {
+            measurement.ahead = measurement.ahead.saturating_sub(by);
         }
         self.step_count.fetch_add(1, Ordering::Release);
     }
 
     pub(super) fn forget(&self, member: u64) {
-        self.ahead.write().remove(&member);
+        self.measurements.write().remove(&member);
     }
 
     /// Changes whenever a clock step of any member is detected. Results derived from earlier times
@@ -71,8 +84,21 @@ impl MemberClocks {
 
     /// Clock offset of a member in whole seconds (positive if ahead); 0 if unknown.
     pub fn ahead_seconds(&self, member: u64) -> i64 {
-        let ahead = self.ahead.read().get(&member).copied();
-        ahead.map_or(0, |(ahead, _)| ahead) / 1_000
+        let measurement = self.measurements.read().get(&member).copied();
+        measurement.map_or(0, |it| it.ahead) / 1_000
+    }
+
+    /// The median of the members' clocks in seconds since 1970; the earlier one if there are two.
+    /// Deadlines that erase data use it, so that one wrong clock does not bring them forward. It
+    /// does not use the offsets, which are wrong for a moment after a step of this member's clock.
+    pub fn median_unix_seconds(&self) -> u64 {
+        let measurements = self.measurements.read();
+        let peers = measurements
+            .values()
+            .map(|it| it.peer_millis + it.at.elapsed().as_millis() as u64);
+        let mut times = Vec::from_iter(peers.chain([unix_millis()]));
+        times.sort_unstable();
+        times[(times.len() - 1) / 2] / 1_000
     }
 }
 
@@ -91,11 +117,11 @@ impl MemberClocks {
     /// Time since a member's clock showed `peer_millis` (milliseconds since 1970); `None` if its
     /// offset is unknown.
     pub(super) fn age(&self, member: u64, peer_millis: u64) -> Option<Age> {
-        let (ahead, measured) = *self.ahead.read().get(&member)?;
+        let Measurement { ahead, at, .. } = *self.measurements.read().get(&member)?;
         let now = unix_millis().checked_add_signed(ahead)?;
         (peer_millis != 0).then(|| Age {
             age: Duration::from_millis(now.saturating_sub(peer_millis)),
-            is_reliable: measured.elapsed() <= MEASUREMENT_AGE_MAX,
+            is_reliable: at.elapsed() <= MEASUREMENT_AGE_MAX,
         })
     }
 }
@@ -139,5 +165,28 @@ mod tests {
         assert_eq!(clocks.age(2, 0), None);
         clocks.forget(1);
         assert_eq!(clocks.ahead_seconds(1), 0);
+    }
+
+    #[test]
+    fn one_wrong_clock_does_not_bring_the_median_forward() {
+        const DAY_MILLIS: i64 = 86_400_000;
+        // The offsets of the peers in days, and that of the median.
+        let cases: [(&[i64], i64); 5] = [
+            (&[], 0),
+            (&[0, 1], 0),
+            (&[0, -1], 0),
+            // This member's own clock is ahead, with and without an answer of the third member.
+            (&[-1, -1], -1),
+            (&[-1], -1),
+        ];
+        for (peers, expected) in cases {
+            let clocks = MemberClocks::default();
+            let in_days = |days: i64| unix_millis().saturating_add_signed(days * DAY_MILLIS);
+            for (member, days) in (1..).zip(peers) {
+                clocks.record(member, in_days(*days), Duration::ZERO);
+            }
+            let error = (in_days(expected) / 1_000).abs_diff(clocks.median_unix_seconds());
+            assert!(error < 3_600, "{peers:?}");
+        }
     }
 }

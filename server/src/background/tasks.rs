@@ -2,7 +2,6 @@
 //! deleted tenants.
 
 use holdfast_consensus::Failure;
-use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
@@ -104,7 +103,7 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
         if !node.raft.status.leads() {
             continue;
         }
-        let now = unix_now();
+        let now = node.cluster.net.clocks().median_unix_seconds();
         let expired = node.state.tenants.registry().due_for_purge(now);
         for id in expired {
             let command = Command::Tenant(TenantChange::Purge { id, now });

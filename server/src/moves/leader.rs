@@ -10,7 +10,6 @@ use super::{admission, problems};
 use crate::security::tls::ListenerTls;
 
 use holdfast_backup::continuous::{Uploader, time_text};
-use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest};
@@ -136,7 +135,8 @@ impl Leader for MoveTask {
     }
 
     fn unix_now(&self) -> u64 {
-        unix_now()
+        let clocks = self.context.node.cluster.net.clocks();
+        clocks.median_unix_seconds()
     }
 
     fn elapsed(&self) -> Duration {

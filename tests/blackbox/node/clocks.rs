@@ -8,6 +8,9 @@ use holdfast_harness::{
     eventually, holdfast_only, soon, watch_key,
     wire::put,
 };
+use holdfast_proto::admin::{
+    TenantDeleteRequest, TenantUndeleteRequest, tenants_client::TenantsClient,
+};
 use std::time::{Duration, SystemTime};
 
 const HOUR: i64 = 3_600;
@@ -139,4 +142,33 @@ async fn a_key_that_was_rotated_with_a_clock_ahead_retires_when_it_is_set_right(
     bad_token(old.put(put("a", "2")).await);
     let new = root.login("root", ROOT_PASSWORD).await.unwrap();
     new.put(put("a", "3")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
+async fn a_leader_whose_clock_is_ahead_does_not_end_the_grace_period_of_a_deleted_tenant() {
+    holdfast_only!();
+    let clock = FakeClock::new();
+    let options = ClusterOptions::new().steady().idle_neighbour();
+    let cluster = Cluster::start(3, options.clock(0, &clock));
+    cluster.lead(0).await;
+    let mut tenants = TenantsClient::new(cluster.admin(1).carrier);
+    let deletion = |name: &str, seconds| TenantDeleteRequest {
+        name: name.to_owned(),
+        force: true,
+        grace_seconds: Some(seconds),
+    };
+    let request = deletion("inside", HOUR);
+    tenants.tenant_delete(request).await.unwrap();
+    clock.set(2 * HOUR);
+
+    // The removal of the other tenant shows that the leader has looked for due tenants since.
+    let request = deletion("neighbour", 2);
+    tenants.tenant_delete(request).await.unwrap();
+    let log = cluster.member(0).log();
+    let removal = log.wait_after(0, "removed a deleted tenant", PATIENCE);
+    assert!(removal.is_some());
+    let name = "inside".to_owned();
+    let undeleted = tenants.tenant_undelete(TenantUndeleteRequest { name });
+    undeleted.await.unwrap();
 }

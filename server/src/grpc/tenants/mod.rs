@@ -263,9 +263,10 @@ impl<'a> TenantsService<'a> {
                 self.check_cas_not_shared(id)?;
             }
             let action = format!("delete, with a grace period of {grace} seconds");
+            let clocks = self.connection.node().cluster.net.clocks();
             let change = TenantChange::Delete {
                 name: wire.name.clone(),
-                purged_at: unix_now().saturating_add(grace),
+                purged_at: clocks.median_unix_seconds().saturating_add(grace),
             };
             let tenant = Some(self.change_named(&call, &wire.name, change, &action).await?);
             Ok(pb::TenantDeleteResponse { tenant })
@@ -448,7 +449,9 @@ impl<'a> TenantsService<'a> {
         current.map_err(|error| self.connection.propose_error_status(error))?;
         let purged_at = || self.record_named(name).ok()?.1.purged_at;
         let started_at = tokio::time::Instant::now();
-        while purged_at().is_some_and(|at| at <= unix_now()) && started_at.elapsed() < TIMEOUT {
+        let clocks = self.connection.node().cluster.net.clocks();
+        let is_due = |at| at <= clocks.median_unix_seconds();
+        while purged_at().is_some_and(is_due) && started_at.elapsed() < TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
