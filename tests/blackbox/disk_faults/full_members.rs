@@ -118,6 +118,34 @@ fn leave_spare(disk: &FaultDisk, bytes: u64) {
     not(all(target_os = "linux", target_env = "gnu")),
     ignore = "needs Linux with glibc"
 )]
+async fn a_second_member_is_not_promoted_while_its_disk_is_nearly_full() {
+    let disk = FaultDisk::new();
+    let mut cluster = Cluster::start(1, ClusterOptions::new().disk(1, &disk));
+    // There is room for the member's files, but not for the reserve.
+    leave_spare(&disk, 0);
+    let (second, _) = cluster.add_unstarted(false).await;
+    cluster.launch(second);
+    let page = eventually(PATIENCE, "the member waits or is ready", async || {
+        let page = cluster.page(second, "/readyz").await.ok()?;
+        (page.status == 200 || page.text.contains("waiting for disk space")).then_some(page)
+    })
+    .await;
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    assert_eq!(page.status, 503);
+
+    disk.set_foreign(0);
+    eventually(PATIENCE, "the promotion", async || {
+        let members = cluster.admin(0).member_list().await.ok()?;
+        members.iter().all(|it| !it.is_learner).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn the_largest_tenant_is_refused_first_through_every_member() {
     let disks = [FaultDisk::new(), FaultDisk::new()];
     let options = ClusterOptions::new().steady().idle_neighbour();

@@ -1,5 +1,6 @@
 //! Publishes this member's name, client URLs, data directory, version and key to the cluster.
 
+use super::readiness::lacks_space_for_promotion;
 use crate::Node;
 use crate::raft::propose::ProposeError;
 use holdfast_replica::{Publication, PublicationStatus};
@@ -60,6 +61,7 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
             PublicationStatus::Removed => return Err(PublishError::Removed),
             PublicationStatus::Wiped => return Err(PublishError::Wiped),
             PublicationStatus::NotYetAdded => None,
+            PublicationStatus::Differs(_) if lacks_space_for_promotion(node) => None,
             // Until the log is replayed, a finalized cluster can look like one that is too old, and
             // an upgraded one like a new one, which starts at the newest level.
             _ if !has_caught_up

@@ -28,6 +28,9 @@ pub fn not_ready_reason(node: &Node) -> String {
         return "waiting for the repair of the tenant default, which has the platform's users"
             .to_owned();
     }
+    if lacks_space_for_promotion(node) {
+        return "waiting for disk space: as a voter, this member would stop all puts".to_owned();
+    }
     if node.raft.status.leader() != 0 && awaits_promotion(node) {
         return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
     }
@@ -61,4 +64,10 @@ pub fn awaits_promotion(node: &Node) -> bool {
     let members = node.state.tenants.members();
     let own = members.get(node.identity.member);
     own.is_some_and(|member| member.wants_vote)
+}
+
+/// Whether this member must not publish itself, because the leader would then promote it. Puts need
+/// a quorum with free space, and both of two voters are needed for one.
+pub(super) fn lacks_space_for_promotion(node: &Node) -> bool {
+    awaits_promotion(node) && node.store.disks.is_low()
 }
