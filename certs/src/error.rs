@@ -90,7 +90,7 @@ pub enum TlsError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The files are valid, but a connected member would be refused.
+    /// The files are valid, but this member or a connected one would be refused.
     #[error(
         "the new files are not loaded, because they would reject {holder}: {reason}. They are loaded when that has changed, or after a restart"
     )]

@@ -27,6 +27,8 @@ pub(crate) enum Side {
 /// A usable key with its chain.
 pub(crate) struct KeyMaterial {
     pub(crate) certified: Arc<CertifiedKey>,
+    /// Start of the leaf's validity.
+    pub(crate) not_before: SystemTime,
     /// End of the leaf's validity.
     pub(crate) not_after: SystemTime,
 }
@@ -108,7 +110,7 @@ pub(crate) fn load(
             reason: format!("more than {MAX_CHAIN} certificates in a chain"),
         });
     }
-    let not_after = inspect_chain(&cert.path, &chain, side, now, warnings)?;
+    let (not_before, not_after) = inspect_chain(&cert.path, &chain, side, now, warnings)?;
     let private_key = private_key(key)?;
     if key.mode & 0o007 != 0 {
         warnings.push(Warning::KeyWorldReadable {
@@ -136,6 +138,7 @@ pub(crate) fn load(
         })?;
     Ok(KeyMaterial {
         certified: Arc::new(certified),
+        not_before,
         not_after,
     })
 }
@@ -246,15 +249,15 @@ pub(crate) fn printable(name: &str) -> String {
         .collect()
 }
 
-/// Parses a chain, and warns about everything for which peers may refuse it. Returns the end of the
-/// leaf's validity.
+/// Parses a chain, and warns about everything for which peers may refuse it. Returns the start and
+/// the end of the leaf's validity.
 fn inspect_chain(
     path: &Path,
     chain: &[CertificateDer<'static>],
     side: Side,
     now: SystemTime,
     warnings: &mut Vec<Warning>,
-) -> Result<SystemTime, TlsError> {
+) -> Result<(SystemTime, SystemTime), TlsError> {
     let mut parsed = Vec::with_capacity(chain.len());
     for (index, der) in chain.iter().enumerate() {
         let cert = parse(der).map_err(|reason| TlsError::BadCertificate {
@@ -304,7 +307,11 @@ fn inspect_chain(
             number: index + 2,
         });
     }
-    Ok(system_time(leaf.validity().not_after))
+    let validity = leaf.validity();
+    Ok((
+        system_time(validity.not_before),
+        system_time(validity.not_after),
+    ))
 }
 
 /// The verification time of `now`; before 1970 counts as 1970, when nothing was valid.

@@ -1,8 +1,9 @@
 //! The TLS configuration of a listener, and its reload.
 //!
 //! The files are polled, and a change replaces the whole configuration atomically. Invalid files
-//! leave the old configuration in use. Valid files that would refuse a connected member are
-//! *deferred*: they are retried periodically, and only their revocations take effect at once.
+//! leave the old configuration in use. Valid files are *deferred* if they would refuse a connected
+//! member, or replace a valid certificate by an expired or future one. They are retried
+//! periodically, and only their revocations take effect at once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::ca_certificate::CaCertificate;
 use crate::cipher_suites;
 use crate::client::{any_server, client_config};
 use crate::crl::Crls;
-use crate::error::{CertRejection, TlsError, Warning};
+use crate::error::{CertRejection, CertificateHolder, TlsError, Warning};
 use crate::identity::{CertificateIdentity, borrowed_chain};
 use crate::key_material::{self, Side, unix_time};
 use crate::owned_cas::{OwnedCas, SharedCa};
@@ -58,6 +59,8 @@ pub(crate) struct LoadedTls {
     pub(crate) outgoing: Option<Arc<ClientConfig>>,
     /// The certificates that this member presents to others.
     own: Vec<CertificateIdentity>,
+    /// The start of the server certificate's validity.
+    not_before: SystemTime,
     report: TlsLoadReport,
 }
 
@@ -422,23 +425,28 @@ impl ServerTls {
             loaded.report.warnings.push(Warning::CrlsOlder);
         }
         let before = self.loaded.load();
+        let refusal = loaded.date_refusal(now);
+        let refusal = refusal.filter(|_| before.date_refusal(now).is_none());
+        let mut refused = refusal.map(|reason| (CertificateHolder::Own, reason));
+        let mut revokes_more = false;
         if let (Some(trust), Some(next)) = (&before.clients, &loaded.clients) {
             // Revocations always take effect, even if the new files are not loaded.
-            let revokes_more = trust.add_revocations_of(next);
-            let find_newly_refused = self.peer_certificates.find_newly_refused(
+            revokes_more = trust.add_revocations_of(next);
+            let newly_refused = self.peer_certificates.find_newly_refused(
                 (trust, &before.own),
                 (next, &loaded.own),
                 now,
             );
-            if let Some((holder, reason)) = find_newly_refused {
-                if revokes_more {
-                    // The new generation makes live connections be checked again.
-                    let mut with_new_generation = LoadedTls::clone(&before);
-                    with_new_generation.report.generation = generation;
-                    self.loaded.store(Arc::new(with_new_generation));
-                }
-                return Err(TlsError::WouldRejectMember { holder, reason });
+            refused = newly_refused.or(refused);
+        }
+        if let Some((holder, reason)) = refused {
+            if revokes_more {
+                // The new generation makes live connections be checked again.
+                let mut with_new_generation = LoadedTls::clone(&before);
+                with_new_generation.report.generation = generation;
+                self.loaded.store(Arc::new(with_new_generation));
             }
+            return Err(TlsError::WouldRejectMember { holder, reason });
         }
         let report = loaded.report.clone();
         self.loaded.store(Arc::new(loaded));
@@ -452,6 +460,17 @@ impl fmt::Debug for ServerTls {
         f.debug_struct("ServerTls")
             .field("settings", &self.spec.listener)
             .finish_non_exhaustive()
+    }
+}
+
+impl LoadedTls {
+    /// Why clients refuse the server certificate at `now`, if its dates are the reason.
+    fn date_refusal(&self, now: SystemTime) -> Option<CertRejection> {
+        let (not_before, not_after) = (self.not_before, self.report.not_after);
+        if now < not_before {
+            return Some(CertRejection::NotYetValid { not_before });
+        }
+        (now > not_after).then_some(CertRejection::Expired { not_after })
     }
 }
 
@@ -554,7 +573,7 @@ fn build(
         }
     };
     let provider = chosen_provider(settings)?;
-    let not_after = key.not_after;
+    let (not_before, not_after) = (key.not_before, key.not_after);
     let leaf = key.certified.cert.first();
     let notice = leaf.map_or(Duration::ZERO, |leaf| {
         peer_certificates::expiry_notice_of(leaf)
@@ -607,6 +626,7 @@ fn build(
         clients,
         outgoing,
         own,
+        not_before,
         report: TlsLoadReport {
             warnings,
             generation,

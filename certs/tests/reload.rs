@@ -120,6 +120,31 @@ async fn a_bad_file_keeps_the_old_configuration_and_is_reported_once() {
 }
 
 #[tokio::test]
+async fn a_valid_certificate_is_not_replaced_by_an_expired_or_future_one() {
+    let pki = Pki::new();
+    let client = pki.client_ca.client("alice");
+    let write_server = |from, until| {
+        let params = valid_between(leaf_params("server", &[Eku::ServerAuth]), from, until);
+        pki.write_pair("server", &pki.server_ca.sign(&params));
+    };
+    // The issuer's clock is ahead, or an old copy of the files has returned.
+    for (from, until, reason) in [(3600, 7200, "not valid before"), (-7200, -3600, "expired")] {
+        pki.write_pair("server", &pki.server_ca.server());
+        let tls = pki.server();
+        let before = shown(&pki, &tls, &client).await;
+        write_server(from, until);
+        let error = failed(&tls).to_string();
+        assert!(error.contains("own certificate") && error.contains(reason));
+        assert_eq!(tls.expiry_warnings(SystemTime::now()), [error]);
+        assert_eq!(shown(&pki, &tls, &client).await, before);
+    }
+    // A listener whose certificate has expired has nothing to lose.
+    let tls = pki.server();
+    write_server(3600, 7200);
+    reloaded(&tls);
+}
+
+#[tokio::test]
 async fn a_pair_that_is_half_replaced_waits_for_the_other_half() {
     let pki = Pki::new();
     let client = pki.good_client();
