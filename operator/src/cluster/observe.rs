@@ -96,10 +96,10 @@ impl Inventory {
     ) -> Result<(ClusterView, Option<Client>)> {
         let probes = (0..MEMBERS_MAX).map(|ordinal| self.probe(context, ordinal));
         let probes = futures::future::join_all(probes).await;
-        let mut responses = probes.iter().filter_map(|(response, _)| response.as_ref());
-        let first = responses.next();
+        let responses = probes.iter().filter_map(|(response, _)| response.as_ref());
+        let first = responses.clone().next();
         let cluster_id = first.map(|first| first.header.cluster_id);
-        if responses.any(|other| Some(other.header.cluster_id) != cluster_id) {
+        if !are_one_cluster(responses.map(|it| (&it.header, &it.members[..]))) {
             let message = "the pods belong to different clusters: check their volumes";
             return Err(Error::blocked("UnknownMember", message));
         }
@@ -237,6 +237,9 @@ impl Inventory {
                             .unwrap_or("not ready, or does not answer")
                     )
                 }
+                ProcessState::Running { .. } if slot.lacks_root_key => {
+                    "cannot use its root key, and could not start again".to_owned()
+                }
                 ProcessState::Running { .. } if slot.is_claim_deleted => {
                     "runs on a deleted data claim".to_owned()
                 }
@@ -251,6 +254,20 @@ impl Inventory {
         };
         view.pods().filter_map(problem).collect()
     }
+}
+
+/// Whether the first response lists all members that have responded. After `--force-new-cluster`,
+/// two clusters with one id may have a quorum. Each takes the other's members for removed, so the
+/// operator would delete their data claims.
+fn are_one_cluster<'a>(
+    mut responses: impl Iterator<Item = (&'a pb::ResponseHeader, &'a [pb::Member])>,
+) -> bool {
+    responses.next().is_none_or(|(first, members)| {
+        responses.all(|(other, _)| {
+            other.cluster_id == first.cluster_id
+                && members.iter().any(|it| it.id == other.member_id)
+        })
+    })
 }
 
 async fn read_membership(client: &Client) -> Result<ProbeResponse> {
@@ -277,6 +294,7 @@ fn apply_report(slot: &mut MemberSlot, report: &PlatformHealth) {
     };
     slot.links = report.connected_peers.iter().copied().collect();
     slot.has_all_tenants = find(DAMAGE_KINDS).is_none();
+    slot.lacks_root_key = find(&["root_key_unavailable"]).is_some();
     slot.health_problem =
         find(UNHEALTHY_KINDS).map(|problem| format!("sick ({:.200})", problem.summary));
     slot.backup_problem =
@@ -433,6 +451,30 @@ mod tests {
         }
         let later_line = format!("{report}\ndisk full\n");
         assert_eq!(after(86, &later_line), ProcessState::Failed);
+    }
+
+    #[test]
+    fn a_forced_member_and_the_former_majority_are_not_one_cluster() {
+        // Each response has the ids of its cluster, of its member, and of the members in its list.
+        let check = |responses: &[(u64, u64, &[u64])]| {
+            let responses = Vec::from_iter(responses.iter().map(|(cluster, member, ids)| {
+                let header = pb::ResponseHeader {
+                    cluster_id: *cluster,
+                    member_id: *member,
+                    ..Default::default()
+                };
+                let members = ids.iter().map(|id| pb::Member {
+                    id: *id,
+                    ..Default::default()
+                });
+                (header, Vec::from_iter(members))
+            }));
+            are_one_cluster(responses.iter().map(|(header, it)| (header, &it[..])))
+        };
+        assert!(check(&[]) && check(&[(7, 1, &[1, 2, 3]), (7, 2, &[1, 2, 3])]));
+        assert!(!check(&[(7, 1, &[1, 2]), (8, 2, &[1, 2])]));
+        assert!(!check(&[(7, 1, &[1]), (7, 2, &[1, 2, 3])]));
+        assert!(!check(&[(7, 1, &[1, 2]), (7, 3, &[3])]));
     }
 
     #[test]

@@ -60,6 +60,8 @@ pub(super) struct MemberSlot {
     pub(super) backup_problem: Option<&'static str>,
     /// The member's health report was read, and shows no damaged tenant.
     pub(super) has_all_tenants: bool,
+    /// The member runs, but could not start again, because its root key is unavailable.
+    pub(super) lacks_root_key: bool,
     pub(super) has_claim: bool,
     /// The claim is terminating. Kubernetes keeps it while the pod exists.
     pub(super) is_claim_deleted: bool,
@@ -352,8 +354,9 @@ fn upgrade(view: &ClusterView) -> Option<Step> {
     let outdated = view.members().filter(|slot| slot.is_outdated);
     let next = outdated.max_by_key(|slot| (!slot.is_healthy, !slot.is_leader, slot.ordinal))?;
     let knows_leader = view.members().any(|slot| slot.is_leader);
+    let may_stop = knows_leader && !next.lacks_root_key;
     Some(
-        match knows_leader && view.can_continue(|slot| slot.ordinal != next.ordinal) {
+        match may_stop && view.can_continue(|slot| slot.ordinal != next.ordinal) {
             true => Step::Restart(next.ordinal),
             false if view.is_founding() => Step::Wait("Founding"),
             false => Step::Wait("Upgrading"),
@@ -460,6 +463,21 @@ mod tests {
             let view = healthy(5).check(|v| v.slots[2].is_outdated = true, Restart(2));
             view.check(fault, Wait("Upgrading"));
         }
+    }
+
+    #[test]
+    fn a_member_that_could_not_start_without_its_key_service_is_not_restarted() {
+        healthy(3)
+            .check(|v| v.slots[1].lacks_root_key = true, Done)
+            .check(ClusterView::change_spec, Wait("Upgrading"))
+            .check(|v| v.slots[1].lacks_root_key = false, Restart(1));
+    }
+
+    #[test]
+    fn a_learner_is_not_promoted_while_a_link_to_it_is_down() {
+        healthy(3)
+            .check(|v| v.slots[1].is_learner = true, Promote(1))
+            .check(|v| v.slots[0].links.clear(), Wait("AddingMember"));
     }
 
     #[test]

@@ -212,6 +212,10 @@ impl Reconciliation<'_> {
                 );
                 return Ok(("Reversible", message));
             }
+            if let Some(fault) = unexplained_fault(view) {
+                let message = format!("the finalization of level {level} waits, because {fault}");
+                return Ok(("Reversible", message));
+            }
             // If the release fails in another cluster, this cluster may need a rollback, too.
             if let Some(other) = self.blocking_cluster().await? {
                 let message = format!(
@@ -252,6 +256,18 @@ fn healthy_seconds(cluster: &HoldfastCluster, view: &ClusterView) -> i64 {
             ProcessState::Running { seconds } => min_seconds.min(seconds),
             _ => 0,
         })
+}
+
+/// A fault that leaves the members healthy, but may be caused by the new release. The finalization
+/// would take away the remedy, which is to go back.
+fn unexplained_fault(view: &ClusterView) -> Option<&'static str> {
+    view.members().find_map(|slot| {
+        if slot.has_all_tenants {
+            (slot.backup_problem == Some("Failing")).then_some("the backup fails")
+        } else {
+            Some("a tenant is damaged or in quarantine")
+        }
+    })
 }
 
 fn is_period_over(options: &Upgrade, healthy_seconds: i64) -> bool {
@@ -332,5 +348,24 @@ mod tests {
         assert!(is_due(json!({}), 7, 7));
         assert!(!is_due(json!({}), 6, 7) && !is_due(json!({}), 7, 6));
         assert!(!is_due(json!({"finalizeAfter": "Never"}), 999, 999));
+    }
+
+    #[test]
+    fn the_finalization_waits_for_a_damaged_tenant_and_for_a_failing_backup() {
+        let fault = |has_all_tenants, backup_problem| {
+            let slots = vec![MemberSlot {
+                member: Some(1),
+                has_all_tenants,
+                backup_problem,
+                ..MemberSlot::default()
+            }];
+            unexplained_fault(&ClusterView {
+                slots,
+                ..ClusterView::default()
+            })
+        };
+        assert_eq!(fault(true, None), None);
+        assert_eq!(fault(true, Some("Failing")), Some("the backup fails"));
+        assert!(fault(false, None).unwrap().contains("damaged"));
     }
 }
