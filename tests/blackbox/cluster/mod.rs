@@ -35,6 +35,8 @@ mod long_apply;
 mod lost_data;
 #[cfg(feature = "all")]
 mod members;
+#[cfg(feature = "all")]
+mod quota_alarms;
 mod reads;
 #[cfg(feature = "all")]
 mod replaced_history;

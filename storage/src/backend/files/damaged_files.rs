@@ -73,3 +73,24 @@ impl DamagedFiles {
             .try_for_each(|file| holdfast_runtime::files::remove_if_exists(&file.path))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_disk_removes_the_kept_file_but_not_the_segment_of_the_last_checkpoint() {
+        let folder = tempfile::tempdir().unwrap();
+        let segment = folder.path().join("1-0.headers");
+        fs::write(&segment, "damaged").unwrap();
+        let mut files = DamagedFiles::list(folder.path()).unwrap();
+        files.keep(TenantId(1), &segment);
+        for is_disk_short in [false, true] {
+            let mut after_restart = DamagedFiles::list(folder.path()).unwrap();
+            after_restart.remove_expired(is_disk_short).unwrap();
+            let is_kept = segment.with_added_extension(EXTENSION).exists();
+            assert_eq!(is_kept, !is_disk_short);
+            assert!(segment.exists());
+        }
+    }
+}
