@@ -1,4 +1,5 @@
-//! Checks that each promise in `docs/internals/testing.md` names existing tests and suites.
+//! Checks that each promise in `docs/internals/testing.md`, and each action in
+//! `docs/reference/automatic-actions.md`, names existing tests and suites.
 
 use super::root;
 use crate::security_cases::{entries, tests_of};
@@ -76,6 +77,24 @@ fn every_promise_names_tests_that_exist() {
                 exists(&test),
                 "{promise:?}: {test} does not exist, or does not run there"
             );
+        }
+    }
+}
+
+#[test]
+fn every_automatic_action_is_described_and_names_tests_that_exist() {
+    let page = read("docs/reference/automatic-actions.md");
+    let actions = Vec::from_iter(page.split("\n### ").skip(1));
+    assert!(!actions.is_empty());
+    for action in actions {
+        let name = action.lines().next().unwrap();
+        let (fields, tests): (Vec<_>, Vec<_>) = entries(action).into_iter().unzip();
+        let expected = ["Trigger", "Helps if", "Checked by", "Turn off", "Test"];
+        assert_eq!(fields, expected, "{name}");
+        let tests = tests.concat();
+        assert!(!tests.is_empty(), "{name:?} has no test");
+        for test in tests {
+            assert!(exists(&test), "{name:?}: {test} does not exist");
         }
     }
 }
