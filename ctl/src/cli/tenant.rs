@@ -107,7 +107,7 @@ pub(crate) enum TenantCommand {
         /// The revision of its newest backup, if the member knows none.
         #[arg(long, value_name = "REVISION")]
         last_revision: Option<u64>,
-        /// Reset it even if the continuous backup does not have it.
+        /// Reset it even without a continuous backup, or if --quarantine-tenants holds an intact copy.
         #[arg(long)]
         force: bool,
     },

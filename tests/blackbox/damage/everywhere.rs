@@ -294,7 +294,7 @@ async fn a_reset_keeps_a_revocation_that_the_asked_member_has_missed() {
     platform.revoke_on(1, &[serial("bad")]).await;
     platform.hold_on_all();
     platform
-        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .wait_for_output("tenant reset inside --force", "Tenant inside reset")
         .await;
     assert_eq!(platform.revocations_after_hold().await, [serial("bad")]);
 }
@@ -318,6 +318,7 @@ async fn a_reset_keeps_revocations_that_only_wait_on_another_member() {
         neighbour.put(put("k", "v")).await.unwrap();
     }
     platform.cluster.terminate(2);
+    flip_last(&platform.cluster, 0, Tenant::Inside, "headers");
     platform.cluster.restart_with(0, HOLD);
     let remove = format!("member remove {applying:x} --force");
     platform.wait_for_output(&remove, "removed from").await;
@@ -336,7 +337,8 @@ async fn a_reset_without_a_backup_of_the_tenant_needs_force() {
         backups: String::new(),
     };
     platform.run(Tenant::Inside, "put k v").unwrap();
-    platform.hold_on_all();
+    platform.restart_damaged(&[0]).await;
+    platform.assert_closed().await;
     platform.assert_refused("tenant reset inside", "knows no continuous backup");
     platform.admin("tenant reset inside --force");
 }

@@ -32,13 +32,17 @@ impl Node {
         reports.into_iter().flatten().chain([own]).collect()
     }
 
-    /// The hexadecimal ids of the members that may have a good copy of a tenant.
-    pub async fn members_with_possible_copy(&self, tenant: TenantId) -> Vec<String> {
+    /// The members that may have a good copy of a tenant, by their hexadecimal ids. A member that
+    /// does not respond counts as serving.
+    pub async fn possible_copies(&self, tenant: TenantId) -> Vec<(String, CopyState)> {
         let reports = self.current_quarantines().await;
+        let state_of = |id| reports.get(&id)?.get(&tenant).copied();
         let members = self.state.tenants.members();
-        let ids = members.iter().map(|member| member.id);
-        ids.filter(|id| reports.get(id).is_none_or(|ids| !ids.contains_key(&tenant)))
-            .map(|id| format!("{id:x}"))
+        let copies = members
+            .iter()
+            .map(|it| (format!("{:x}", it.id), state_of(it.id).unwrap_or_default()));
+        copies
+            .filter(|(_, state)| *state != CopyState::Unusable)
             .collect()
     }
 

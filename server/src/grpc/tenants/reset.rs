@@ -10,8 +10,10 @@ use crate::grpc::requirements::PolicyOnly;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Command, CopyPath, ServingState, Tenant, TenantChange, TenantError, Validator, stored_revision,
+    Command, CopyPath, CopyState, ServingState, Tenant, TenantChange, TenantError, Validator,
+    stored_revision,
 };
+use holdfast_storage::TenantId;
 use tonic::{Request, Status};
 
 impl TenantsService<'_> {
@@ -32,14 +34,7 @@ impl TenantsService<'_> {
                 call.authorize(PolicyOnly).await?;
                 return Ok(self.tenant_to_wire(id, &record));
             }
-            let holders = self.connection.node().members_with_possible_copy(id).await;
-            if !holders.is_empty() {
-                return Err(Status::failed_precondition(format!(
-                    "etcdserver: member {} may have a good copy of the tenant: a reset needs all \
-                     members to run, and to have it in quarantine",
-                    holders.join(", ")
-                )));
-            }
+            self.check_no_good_copy(id, wire.force).await?;
             // The new tenant inherits the revocations, so that revoked credentials stay so.
             let revocations = self.connection.worker.node.collect_revocations(id).await;
             let revocations = revocations.map_err(|(member, error)| {
@@ -72,6 +67,26 @@ impl TenantsService<'_> {
         })
         .await
         .map(|new| EncodedResponse::new(pb::TenantResetResponse { tenant: Some(new) }))
+    }
+
+    /// Refuses a tenant of which a member may have a good copy. `is_forced` gives up the copies
+    /// that a setting holds, because their waiting commands may crash every member.
+    async fn check_no_good_copy(&self, id: TenantId, is_forced: bool) -> Result<(), Status> {
+        let copies = self.connection.node().possible_copies(id).await;
+        let member_with = |state| copies.iter().find(|(_, it)| *it == state).map(|(id, _)| id);
+        if let Some(member) = member_with(CopyState::Serving) {
+            return Err(Status::failed_precondition(format!(
+                "etcdserver: member {member} may have a good copy of the tenant: a reset needs \
+                 all members to run, and to have it in quarantine"
+            )));
+        }
+        match member_with(CopyState::Held) {
+            Some(member) if !is_forced => Err(Status::failed_precondition(format!(
+                "etcdserver: member {member} has an intact copy of the tenant: start it without \
+                 --quarantine-tenants. To erase that copy, verify the backup, and add --force"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Refuses a tenant of which the leader knows no intact continuous backup.
