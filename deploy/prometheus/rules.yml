@@ -463,7 +463,7 @@ groups:
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatadamaged
       - alert: HoldfastDataDamaged
         expr: >-
-          max by (job) (holdfast_health_problems{job="holdfast", kind="quarantined"}) > 0
+          max by (job) (holdfast_health_problems{job="holdfast", kind=~"held|quarantined"}) > 0
           or max by (job) (increase(holdfast_repairs_total{job="holdfast"}[1d])) > 3.5
         for: 15m
         labels: {severity: warning, cause: repairs}

@@ -147,6 +147,10 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
             "It is not repaired automatically. Compare the copies before you replace a member. See:",
             LOG_COMMAND,
         ),
+        "held" => (
+            "To serve the tenant again, restart these members without --quarantine-tenants. See:",
+            LOG_COMMAND,
+        ),
         "quarantined" => (
             "Remove no member. --auto-repair=false and --quarantine-tenants prevent the repair. See:",
             LOG_COMMAND,
@@ -260,7 +264,7 @@ fn report_warnings(sample: &Sample) -> Vec<Warning> {
             // other members serve.
             is_critical: (own.contains(&problem)
                 && !problem.kind.starts_with("member_")
-                && problem.kind != "quarantined")
+                && !matches!(&*problem.kind, "held" | "quarantined"))
                 || matches!(&*problem.kind, "damaged" | "second_copy" | "no_good_copy")
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),

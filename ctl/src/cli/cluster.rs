@@ -48,6 +48,9 @@ pub(crate) enum MemberCommand {
         member: String,
     },
     /// Remove a member.
+    ///
+    /// If only one member remains, the two first compare their data. For gigabytes of data, raise
+    /// --command-timeout.
     Remove {
         /// The member's ID or name.
         member: String,

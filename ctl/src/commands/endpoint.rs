@@ -149,7 +149,7 @@ async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<
     failed.map_or(Ok(()), Err)?;
     super::status::check_other_tenants(
         context,
-        &["corrupt", "damaged", "quarantined", "no_good_copy"],
+        &["corrupt", "damaged", "held", "quarantined", "no_good_copy"],
     )
     .await
 }

@@ -27,6 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const UNHEALTHY_KINDS: &[&str] = &["member_degraded", "member_unavailable"];
 const DAMAGE_KINDS: &[&str] = &[
     "damaged",
+    "held",
     "quarantined",
     "no_good_copy",
     "awaiting_rollback",

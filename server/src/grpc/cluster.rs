@@ -150,8 +150,8 @@ impl<'a> ClusterService<'a> {
             if !is_forced && let Some(tenant) = self.node.tenant_depending_on(wire.id).await {
                 return Err(Status::failed_precondition(format!(
                     "etcdserver: member {:x} may have the only good copy of tenant {tenant}: keep \
-                     it running until the other members are repaired, or if its data is lost or \
-                     wrong, use `holdfastctl member remove --force`",
+                     it running until other members serve the tenant with the same data. If its \
+                     data is lost or wrong, use `holdfastctl member remove --force`",
                     wire.id
                 )));
             }

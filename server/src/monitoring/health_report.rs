@@ -76,45 +76,43 @@ fn damage(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     tenant_problem("damaged", &summary, tenants)
 }
 
-/// The tenants that some members do not serve, and those that no running one has a usable copy of.
-fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
+/// The tenants that a setting holds on some members, those that some members have no usable copy
+/// of, and those that no running one has.
+fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 3] {
     let members = node.state.tenants.members();
     let running = [node.cluster.net.connected(), vec![node.identity.member]].concat();
-    let (mut repairable, mut lost, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for (id, affected) in node.quarantines() {
-        let Some(tenant) = node
-            .state
-            .tenants
-            .get(id)
-            .filter(|_| only.is_none_or(|only| only == id))
-        else {
-            continue;
-        };
-        if members.iter().all(|member| {
-            affected.get(&member.id) == Some(&CopyState::Unusable)
+    let mut all = node.quarantines();
+    all.retain(|id, _| only.is_none_or(|only| only == *id));
+    let (lost, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, copies)| {
+        members.iter().all(|member| {
+            copies.get(&member.id) == Some(&CopyState::Unusable)
                 || !member.is_started()
                 || !running.contains(&member.id)
-        }) {
-            lost.push(tenant.name());
-        } else {
-            repairable.push(tenant.name());
-            names.extend(
-                affected
-                    .keys()
-                    .filter_map(|id| Some(members.get(*id)?.name.clone())),
-            );
+        })
+    });
+    let name_of = |id: &TenantId| Some(node.state.tenants.get(*id)?.name());
+    let problem = |kind, summary, state| {
+        let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
+        for (id, copies) in &others {
+            let affected = Vec::from_iter(copies.iter().filter(|(_, it)| **it == state));
+            tenants.extend(name_of(id).filter(|_| !affected.is_empty()));
+            let affected = affected.iter().filter_map(|(id, _)| members.get(**id));
+            names.extend(affected.map(|member| member.name.clone()));
         }
-    }
-    let summary = format!(
-        "Data waits for its repair on member {}",
-        Vec::from_iter(names).join(", ")
-    );
+        let summary = format!("{summary} on member {}", Vec::from_iter(names).join(", "));
+        tenant_problem(kind, &summary, tenants)
+    };
     [
-        tenant_problem("quarantined", &summary, repairable),
+        problem("held", "A setting holds intact data back", CopyState::Held),
+        problem(
+            "quarantined",
+            "Data waits for its repair",
+            CopyState::Unusable,
+        ),
         tenant_problem(
             "no_good_copy",
             "No running member has a usable copy of the data",
-            lost,
+            lost.iter().filter_map(|(id, _)| name_of(id)).collect(),
         ),
     ]
 }

@@ -194,7 +194,7 @@ async fn a_leader_that_starts_with_a_tenant_in_quarantine_transfers_the_leadersh
     assert_eq!(
         wait_for_status(
             &cluster,
-            "waits for its repair on member m2 in tenant inside"
+            "holds intact data back on member m2 in tenant inside"
         )
         .await,
         8
@@ -202,7 +202,7 @@ async fn a_leader_that_starts_with_a_tenant_in_quarantine_transfers_the_leadersh
     assert!(
         ctl(&cluster, Tenant::Inside, "status")
             .1
-            .contains("waits for its repair on member m2")
+            .contains("holds intact data back on member m2")
     );
     cluster.terminate(2);
     cluster.restart_with(2, "--quarantine-tenants=");

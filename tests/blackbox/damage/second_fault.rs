@@ -32,7 +32,10 @@ async fn a_tenant_that_all_members_hold_survives_the_replacement_of_each() {
         cluster.lead(leader).await;
         cluster.replace(member).await;
     }
-    assert_eq!(wait_for_status(&cluster, "waits for its repair").await, 8);
+    assert_eq!(
+        wait_for_status(&cluster, "holds intact data back on member m0, m1, m2 in").await,
+        8
+    );
 
     restart_each_with(&mut cluster, "--quarantine-tenants=");
     for member in cluster.all() {
@@ -57,7 +60,7 @@ async fn the_only_intact_copy_is_not_discarded_because_a_setting_holds_it() {
     (0..2).for_each(|member| flip_last(&cluster, member, Tenant::Inside, "headers"));
     cluster.restart_all(&[0, 1]);
     cluster.restart_with(2, HOLD_FLAG);
-    wait_for_status(&cluster, "waits for its repair on member m0, m1, m2").await;
+    wait_for_status(&cluster, "waits for its repair on member m0, m1 in").await;
     let (code, output) = ctl(&cluster, Tenant::Default, "member remove m2");
     assert!(code != 0 && output.contains("only good copy"), "{output}");
     let (code, output) = ctl(&cluster, Tenant::Default, "tenant reset inside");

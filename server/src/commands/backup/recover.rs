@@ -328,7 +328,7 @@ pub(super) fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> 
         );
     }
     if recovered.is_interrupted {
-        text += "; it was damaged then, and later changes have no backup";
+        text += "; it was in quarantine then, and later changes have no backup";
     }
     if recovered.is_importing {
         text += "; its import was not finished, and must be started again";

@@ -41,7 +41,7 @@ pub enum ArchiveError {
     Rows(#[from] ReadError),
     /// The leader has no good copy of the tenant with this name.
     #[error(
-        "tenant {0} is damaged on the leader, and keeps its last backup until it is repaired or rolled back"
+        "tenant {0} is in quarantine on the leader, and keeps its last backup until it is served again"
     )]
     NoGoodCopy(String),
     /// State records are invalid.
