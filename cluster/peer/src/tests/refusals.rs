@@ -6,6 +6,16 @@ use holdfast_proto::peer as pb;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+/// A member may count a refusal after the other end has noticed it.
+#[track_caller]
+fn wait_for_refusals(node: &Node, reason: &'static str, count: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    while node.metrics.refusals(reason) < count {
+        assert!(Instant::now() < deadline, "too few refusals: {reason}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 /// Member 2 connects to member 1, which refuses it.
 fn refused(
     two: LocalMember,
@@ -79,11 +89,7 @@ fn the_connecting_member_also_checks_its_peer() {
     let two = Node::new(me(2), plain());
     *two.handler.check.lock() = Box::new(|_| Err(Refusal::Wiped));
     two.net.set_members(&[one.peer()]);
-    let deadline = Instant::now() + TIMEOUT;
-    while two.metrics.refusals("wiped") == 0 {
-        assert!(Instant::now() < deadline, "never judged");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for_refusals(&two, "wiped", 1);
     two.net.send([(1, Bytes::from_static(b"not for you"))]);
     assert!(two.net.connected().is_empty());
     assert!(one.events.try_recv().is_err() && two.events.try_recv().is_err());
@@ -181,15 +187,11 @@ fn a_members_certificate_cannot_authenticate_another_member() {
     let three = Node::new(me(2), strict(&peers, "three"));
     three.net.set_members(&[one.peer()]);
     three.wait_for(&HandlerEvent::Refused(1, Refusal::Certificate));
-    assert!(one.metrics.refusals("certificate") > 0);
+    wait_for_refusals(&one, "certificate", 1);
     // Member 1 does not connect to it, either.
     one.net.set_members(&[three.peer()]);
-    let deadline = Instant::now() + TIMEOUT;
     let refused = one.metrics.refusals("certificate");
-    while one.metrics.refusals("certificate") < refused + 10 {
-        assert!(Instant::now() < deadline, "never dialled");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for_refusals(&one, "certificate", refused + 10);
     assert!(one.net.connected().is_empty());
 }
 
@@ -211,7 +213,7 @@ fn clients_without_a_member_certificate_are_refused() {
     let others = TestPeers::new(dir.path(), &["two"]).expect("certificates");
     assert!(ask(&strict(&others, "two")).is_err());
     assert!(ask(&strict(&peers, "user")).is_err());
-    assert!(one.metrics.refusals("handshake") >= 2);
+    wait_for_refusals(&one, "handshake", 2);
     // Outgoing plaintext connections are refused, too.
     let url = format!("http://{}", one.address);
     let refused = describe(&[url], &strict(&peers, "two"), TIMEOUT);
@@ -247,7 +249,7 @@ fn a_connection_that_sends_nothing_is_closed() {
     silent.set_read_timeout(Some(TIMEOUT)).expect("a deadline");
     let _ = silent.read_to_end(&mut Vec::new()).expect("the end");
     assert!(started_at.elapsed() >= HELLO_DEADLINE);
-    assert!(one.metrics.refusals("timeout") >= 1);
+    wait_for_refusals(&one, "timeout", 1);
     // Other connections still work.
     assert!(describe(&[one.url()], &plain(), TIMEOUT).is_ok());
 }
