@@ -205,6 +205,8 @@ pub struct Progress {
     pub is_disk_low: bool,
     /// Whether it has a majority without the leader, as [`crate::Core::hand_over`] requires.
     pub can_take_over: bool,
+    /// Whether it lacks entries that the leader's log no longer has.
+    pub needs_snapshot: bool,
 }
 
 /// The outcomes of commands and reads.

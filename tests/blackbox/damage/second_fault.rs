@@ -119,3 +119,28 @@ async fn a_member_stays_in_the_quorum_while_a_tenant_writes_much_during_its_repa
     repaired(&cluster, 2, 1).await;
     cluster.same_hash().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_leader_is_repaired_although_a_member_waits_for_its_snapshot() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options().short_log(1));
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    let revision = cluster.same_hash().await.header.unwrap().revision;
+    cluster.terminate(2);
+    cluster.lead(0).await;
+    // Member 2 misses this compaction, so its hash cannot be compared.
+    cluster.raw(0).compact(revision).await.unwrap();
+    for _ in 0..20 {
+        cluster.admin(0).put(put("k", "w")).await.unwrap();
+    }
+    // The last checkpoint cuts the log.
+    (0..2).for_each(|member| drop(cluster.terminate(member)));
+    flip_last(&cluster, 0, Tenant::Inside, "rows");
+    cluster.restart_all(&[0, 1]);
+    cluster.lead(0).await;
+    // The leader finds the damage when it sends the snapshot.
+    cluster.restart(2);
+    repaired(&cluster, 0, 1).await;
+    cluster.same_hash().await;
+}

@@ -285,6 +285,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 is_learner: self.members.learners.contains(id),
                 is_disk_low: self.is_disk_low(*id),
                 can_take_over: successors.contains(id),
+                needs_snapshot: progress.next_idx < raft.raft_log.first_index(),
             })
             .collect();
         all.sort_by_key(|progress| progress.id);
