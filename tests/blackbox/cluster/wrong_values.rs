@@ -3,15 +3,16 @@
 
 use super::{corruption::different_backups, restore::restore};
 use crate::damage::{ctl, flip_last, logged, repaired, wait_for_status};
-use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_harness::wire::{get, values};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Link, Tenant};
+use holdfast_harness::wire::{get, put, random_value, values};
 use holdfast_harness::{PATIENCE, eventually, holdfast_only};
 
 /// A cluster whose members have these values for the key `k` of `default`. Member 0 leads.
 async fn cluster_with(stored: [&str; 3]) -> Cluster {
     let folder = tempfile::tempdir().unwrap();
     different_backups(folder.path(), ["right", "wrong"]).await;
-    let mut cluster = Cluster::start(3, ClusterOptions::new().steady().missing(3));
+    let options = ClusterOptions::new().steady().short_log(1).links();
+    let mut cluster = Cluster::start(3, options.missing(3));
     for (member, value) in stored.into_iter().enumerate() {
         let file = folder.path().join(value);
         let restored = restore(&cluster, member, file.to_str().unwrap()).await;
@@ -87,4 +88,34 @@ async fn a_cluster_does_not_shrink_to_one_member_whose_hash_differs() {
     let id = cluster.id(2).await;
     cluster.remove(2, id).await;
     assert_removal_needs_force(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster"]
+async fn a_copy_that_a_wrong_leader_holds_is_compared_after_its_snapshot() {
+    holdfast_only!();
+    let mut cluster = cluster_with(["wrong", "right", "right"]).await;
+    cluster.terminate(2);
+    for _ in 0..20 {
+        let mut request = put("other", "");
+        request.value = random_value(50 << 10);
+        cluster.admin(0).put(request).await.unwrap();
+    }
+    // The last checkpoint cuts the log.
+    cluster.terminate(0);
+    cluster.restart_with(0, "--quarantine-tenants=default");
+    cluster.lead(0).await;
+    // The receiver learns of the hold while the snapshot is on its way.
+    let slow = Link {
+        bytes_per_second: Some(256 << 10),
+        ..Link::default()
+    };
+    cluster.network().set(0, 2, slow);
+    cluster.launch(2);
+    eventually(PATIENCE, "the copy is disputed", async || {
+        let reason = "its hash differs from that of other members";
+        (logged(&cluster, 2, reason) > 0).then_some(())
+    })
+    .await;
+    assert_right(&cluster, 1).await;
 }

@@ -6,10 +6,9 @@
 
 use crate::Node;
 use futures::future::join_all;
-use holdfast_config::Profile;
 use holdfast_peer::{HashAt, Hashes};
 use holdfast_replica::{HashComparison, MemberHash};
-use holdfast_state::{CopyState, Tenant};
+use holdfast_state::{CopyState, QuarantineCause, QuarantineReport, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -259,8 +258,7 @@ impl Node {
                 continue;
             }
             let installed = self.raft.status.installed();
-            // In profile `etcd`, no majority replaces a copy.
-            if self.identity.profile == Profile::Strict {
+            if self.repairs_divergence() {
                 self.wait_for_peers().await;
                 for tenant in self.state.tenants.all() {
                     self.compare_received_copy(&tenant).await;
@@ -272,12 +270,20 @@ impl Node {
     }
 
     async fn compare_received_copy(&self, tenant: &Arc<Tenant>) {
+        // A tenant that only the sender holds is opened here after its replay.
+        let is_replaying =
+            |it: QuarantineReport| it.cause == QuarantineCause::Requested && !it.is_held;
+        while tenant.quarantine.report().is_some_and(is_replaying) {
+            tokio::time::sleep(COMPARISON_PAUSE).await;
+        }
         let mut holders = self.peers_with_intact_copy(tenant.id);
-        holders.retain(|_, state| *state == CopyState::Serving);
         // A single holder is the sender.
         if holders.len() < 2 || tenant.quarantine.is_active() {
             return;
         }
+        holders.retain(|_, state| *state == CopyState::Serving);
+        // Catch up, because only copies with the same compacted revision can be compared.
+        let _ = self.linearizable(tenant).await;
         let holders = Vec::from_iter(holders.into_keys());
         let comparison = self.compare_patiently(tenant, self.identity.member, &holders);
         if let Some(mut comparison) = comparison.await {
