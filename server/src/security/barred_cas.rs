@@ -29,10 +29,11 @@ impl<'a> BarredCas<'a> {
     pub(crate) fn load(tls: &'a ServerTls, data_dir: &Path) -> Result<Self, String> {
         let path = data_dir.join("barred-cas");
         let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            read => Some(read.map_err(|error| format!("cannot read {}: {error}", path.display()))?),
         };
-        for line in text.lines() {
+        // The file is never written without a key, so an empty one counts as an invalid line.
+        for line in text.iter().flat_map(|text| text.trim_end().split('\n')) {
             let mut key = [0; 32];
             hex::decode_to_slice(line, &mut key).map_err(|_| {
                 format!(

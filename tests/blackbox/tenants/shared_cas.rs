@@ -96,4 +96,9 @@ async fn a_ca_that_is_given_up_through_another_member_gets_no_rights_of_the_plat
         eventually(PATIENCE, &refusal, is_logged).await;
         cluster.terminate(2);
     }
+
+    // A record that has lost its contents stops the start.
+    fs::write(cluster.member(2).data_dir().join("barred-cas"), "").unwrap();
+    let exit = cluster.try_restart_with(2, &flag).unwrap_err();
+    assert!(exit.logged("barred-cas is damaged"), "{exit:#?}");
 }
