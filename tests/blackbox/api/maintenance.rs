@@ -4,7 +4,7 @@
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, SharedServer, eventually,
     history::History,
-    is_reference, refused, soon, watch_prefix,
+    refused, soon, watch_prefix,
     wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
 };
 use holdfast_proto::{
@@ -132,7 +132,7 @@ async fn health_serves_the_empty_service_only() {
 }
 
 #[tokio::test]
-async fn a_defragment_response_has_a_header_and_a_move_leader_response_has_none() {
+async fn the_responses_of_defragment_and_move_leader_have_no_header() {
     let server = Server::platform();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -142,10 +142,8 @@ async fn a_defragment_response_has_a_header_and_a_move_leader_response_has_none(
         .await
         .unwrap()
         .into_inner();
-    let status = raw.status().await.unwrap();
-    // etcd has this header from 3.8.
-    assert_eq!(response.header, status.header.filter(|_| !is_reference()));
-    let me = status.leader;
+    assert_eq!(response.header, None);
+    let me = raw.status().await.unwrap().leader;
     let response = maintenance
         .move_leader(pb::MoveLeaderRequest { target_id: me })
         .await

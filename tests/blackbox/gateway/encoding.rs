@@ -226,11 +226,7 @@ async fn responses_have_the_names_and_types_of_the_proto_files() {
     let leader = server.raw().await.status().await.unwrap().leader;
     assert_eq!(status["leader"], leader.to_string());
     assert!(client.ok("maintenance/hash", "").await["hash"].is_u64());
-    let defragmented = client.ok("maintenance/defragment", "").await;
-    match is_reference() {
-        true => assert_eq!(defragmented, json!({})),
-        false => assert_eq!(defragmented, json!({"header": status["header"]})),
-    }
+    assert_eq!(client.ok("maintenance/defragment", "").await, json!({}));
     assert!(client.ok("auth/status", "").await["authRevision"].is_string());
 
     client.ok("lease/grant", r#"{"ID":7,"TTL":600}"#).await;

@@ -197,10 +197,8 @@ impl<'a> MaintenanceService<'a> {
                 .store
                 .metrics
                 .record_defragmentation(started_at.elapsed());
-            // As in etcd 3.8 (docs/internals/etcd-behaviour.md §1.3).
-            Ok(pb::DefragmentResponse {
-                header: Some(self.connection.header()),
-            })
+            // etcd 3.7 sends no header (docs/internals/etcd-behaviour.md §1.3).
+            Ok(pb::DefragmentResponse { header: None })
         })
         .await
         .map(EncodedResponse::new)
