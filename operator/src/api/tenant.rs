@@ -38,8 +38,9 @@ pub(crate) struct TenantSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8), pattern(r"^[1-9][0-9]{0,5}(k|M|G|T|Ki|Mi|Gi|Ti)$"))]
     pub(crate) quota: Option<String>,
-    /// The limit of connections to each member. It is reserved in the cluster's capacity. A
-    /// Kubernetes API server keeps about 60, and one for each CustomResourceDefinition.
+    /// The connections to each member. They are reserved in the cluster's capacity. A Kubernetes
+    /// API server keeps about 60, and one for each CustomResourceDefinition. The limit is twice as
+    /// high, because watches keep an old connection open.
     #[serde(default = "default_connections")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub(crate) connections: i64,
@@ -82,6 +83,10 @@ pub(crate) struct TenantSpec {
     #[serde(default)]
     pub(crate) deletion_policy: DeletionPolicy,
 }
+
+/// The members' limits of connections are this multiple of the reserved connections. After
+/// `--max-connection-age`, a client keeps its old connection for its watches, and opens another.
+pub(crate) const CONNECTION_LIMIT_FACTOR: u32 = 2;
 
 fn default_connections() -> i64 {
     200

@@ -3,6 +3,7 @@
 use super::names::{self, FOUNDER_ANNOTATION};
 use super::{record::BootstrapRecord, spread};
 use crate::api::cluster::{HoldfastCluster, HoldfastClusterSpec};
+use crate::api::tenant::CONNECTION_LIMIT_FACTOR;
 use crate::archive::{jobs, task::Task};
 use crate::error::{Error, Result};
 use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, labels, member_host};
@@ -394,7 +395,8 @@ fn server_flags(
 /// Adds `spec.settings`, and the defaults that they can override.
 fn with_settings(mut flags: Vec<String>, spec: &HoldfastClusterSpec) -> Result<Vec<String>> {
     // After restarts, one member can have all connections.
-    let connections = u64::from(spec.capacity.connections) * 5 / 4 + SPARE_CONNECTIONS;
+    let tenant_limits = u64::from(spec.capacity.connections) * u64::from(CONNECTION_LIMIT_FACTOR);
+    let connections = tenant_limits * 5 / 4 + SPARE_CONNECTIONS;
     let mut values = BTreeMap::from([
         ("audit-log", json!("file:/var/log/holdfast/audit/audit.log")),
         ("max-connection-age", json!("10m")),
@@ -480,6 +482,12 @@ mod tests {
             rendered(larger, true).unwrap(),
             rendered(json!({}), true).unwrap()
         );
+    }
+
+    #[test]
+    fn a_member_has_room_for_the_drained_connections_of_all_tenants() {
+        let pod = rendered(json!({"capacity": {"connections": 4000}}), true).unwrap();
+        assert!(pod.contains("--max-connections=11000"), "{pod}");
     }
 
     #[test]

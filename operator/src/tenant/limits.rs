@@ -2,7 +2,7 @@
 
 use super::binding::Reservation;
 use crate::api::cluster::parse_bytes;
-use crate::api::tenant::{SecretFormat, TenantSpec};
+use crate::api::tenant::{CONNECTION_LIMIT_FACTOR, SecretFormat, TenantSpec};
 use std::collections::HashMap;
 
 /// The quota of a new tenant that names none. A default cluster has room for twenty.
@@ -102,6 +102,17 @@ pub(super) fn reservation(limits: &Limits) -> Reservation {
     }
 }
 
+/// Raises the limit of connections by [`CONNECTION_LIMIT_FACTOR`], as far as the cluster's
+/// `default-limits` permit. The result is no longer valid for [`reservation`].
+pub(super) fn add_room_for_drained_connections(limits: &mut Limits, defaults: &Limits) {
+    if let Some(limit) = limits.get_mut("connections") {
+        let max = defaults.get("connections").copied().unwrap_or(i64::MAX);
+        *limit = limit
+            .saturating_mul(CONNECTION_LIMIT_FACTOR.into())
+            .min(max);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,6 +142,16 @@ mod tests {
             let defaults = [(name.to_owned(), default)].into();
             let (limits, capped) = effective(&spec, Reservation::default(), &defaults);
             assert_eq!((limits[name], capped), (expected, None));
+        }
+    }
+
+    #[test]
+    fn drained_connections_get_room_within_the_default_limit() {
+        let connections = |value| Limits::from([("connections".to_owned(), value)]);
+        for (defaults, expected) in [(Limits::new(), 400), (connections(300), 300)] {
+            let mut limits = connections(200);
+            add_room_for_drained_connections(&mut limits, &defaults);
+            assert_eq!(limits, connections(expected));
         }
     }
 

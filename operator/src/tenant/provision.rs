@@ -86,6 +86,7 @@ pub(super) async fn configure(
 
     // Send only what differs, and reset the limits that the spec no longer has.
     let granted = limits::reservation(&limits);
+    limits::add_room_for_drained_connections(&mut limits, &defaults);
     let url = service::url(&fleet.context, binding);
     let mut reset_limits = limits::SETTABLE_LIMITS.map(str::to_owned).to_vec();
     reset_limits.retain(|name| record.limits.contains_key(name) && !limits.contains_key(name));

@@ -1,6 +1,7 @@
 //! Draining makes the client of a connection connect again, possibly to another member. The
-//! connection takes no new requests (`GOAWAY`), and completes those in flight. Watches and
-//! keep-alives end with a status that clients retry.
+//! connection takes no new requests (`GOAWAY`), and completes those in flight. If this member or
+//! the tenant has a fault, or the tenant moves, watches and keep-alives end with a status that
+//! clients retry. Otherwise they continue on the old connection.
 
 use holdfast_connections::metrics::ConnectionMetrics;
 use holdfast_peer::health::{Cause, Verdict};
@@ -67,19 +68,22 @@ impl DrainReason {
         }
     }
 
-    /// The status that ends a stream. Go's client resumes after every UNAVAILABLE except `no
-    /// leader`.
-    pub(crate) fn status(self) -> Status {
+    /// The status that ends a stream, or `None` if streams continue. Go's client resumes after
+    /// every UNAVAILABLE except `no leader`.
+    pub(crate) fn status(self) -> Option<Status> {
         let cause = match self {
-            DrainReason::Age => "the connection has reached its maximum age",
-            DrainReason::Certificate => "the client certificate expires soon",
+            // Only new calls need a new connection. A quiet watch that ended here could resume at a
+            // compacted revision.
+            DrainReason::Age | DrainReason::Certificate => return None,
             DrainReason::Degraded => "this member is degraded",
             DrainReason::NoLeader => "this member cannot reach a leader",
             DrainReason::Unavailable => "this member is unavailable",
             DrainReason::Quarantine => "the tenant is in quarantine on this member",
             DrainReason::TenantAway => "the tenant moves to another cluster",
         };
-        Status::unavailable(format!("etcdserver: {cause}: connect again"))
+        Some(Status::unavailable(format!(
+            "etcdserver: {cause}: connect again"
+        )))
     }
 }
 
@@ -101,6 +105,10 @@ impl Drain {
         self.0.borrow().is_some()
     }
 
+    pub(crate) fn is_for_move(&self) -> bool {
+        *self.0.borrow() == Some(DrainReason::TenantAway)
+    }
+
     /// Resolves when the connection is drained for `min_reason`, or for a more urgent reason.
     pub(crate) fn wait_for(
         &self,
@@ -117,18 +125,19 @@ impl Drain {
         }
     }
 
-    /// Like [`Drain::wait_for`], for a stream that opens now: see [`STREAM_AGE_MIN`].
+    /// Like [`Drain::wait_for`], for a stream that opens now: see [`STREAM_AGE_MIN`]. Resolves to
+    /// the [status](DrainReason::status) of the reason.
     pub(crate) fn wait_for_stream_end(
         &self,
         min_reason: DrainReason,
-    ) -> impl Future<Output = DrainReason> + Send + use<> {
+    ) -> impl Future<Output = Option<Status>> + Send + use<> {
         let (drained, opened_at) = (self.wait_for(min_reason), Instant::now());
         async move {
             let reason = drained.await;
             if reason <= DrainReason::Degraded {
                 tokio::time::sleep_until(opened_at + STREAM_AGE_MIN).await;
             }
-            reason
+            reason.status()
         }
     }
 }

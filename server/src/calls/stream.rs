@@ -48,8 +48,14 @@ impl Drop for StreamGuard {
     fn drop(&mut self) {
         let took = self.started_at.elapsed();
         let is_of_tenant = self.open.is_some();
+        // A move is planned, and clients resume their streams on the target. Alerts on failed
+        // requests, also those written for etcd, count UNAVAILABLE but not CANCELLED.
+        let code = match self.code {
+            Code::Unavailable if self.connection.drain.is_for_move() => Code::Cancelled,
+            code => code,
+        };
         self.connection
-            .count_handled(self.rpc, self.code, took, is_of_tenant);
+            .count_handled(self.rpc, code, took, is_of_tenant);
     }
 }
 
@@ -106,7 +112,7 @@ pub(crate) fn stream_end_or_drain(
         tokio::select! {
             biased;
             status = end => status,
-            reason = drained => reason.status(),
+            Some(status) = drained => status,
         }
     })
 }

@@ -132,11 +132,8 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     let refused = async || cluster.raw(2).range(local.clone()).await.err();
     let error = eventually(RELOAD_TIMEOUT, "it serves nothing", refused).await;
     assert!(error.message().contains("is revoked"), "{error}");
-    // The member also has no leader, so its watch may get a progress notification before the end.
-    while let Ok(response) = within(PATIENCE, "its streams end", watch.message()).await {
-        let response = response.expect("it ends with an error");
-        assert_eq!((response.watch_id, response.events), (-1, Vec::new()));
-    }
+    let ended = within(PATIENCE, "its streams end", watch.message()).await;
+    assert!(ended.is_err(), "{ended:?}");
     let errors = cluster.admin(2).status().await.unwrap().errors;
     assert!(errors.iter().any(|error| error.contains("is revoked")));
 

@@ -1,8 +1,10 @@
 //! Draining: a member closes connections gracefully, so that their clients move to another member.
 //! tonic may cancel the first request after a `GOAWAY`, so later steps use new clients.
 
+use crate::moves::side::pair;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
-    PATIENCE, Raw, RawWatch,
+    PATIENCE, Raw, RawWatch, access,
     cluster::{Cluster, ClusterOptions},
     event_text, eventually, holdfast_only, refused, soon, watch_key,
     wire::{b, get, put, revision, values},
@@ -10,33 +12,66 @@ use holdfast_harness::{
 };
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 const NO_LEADER: &str = "etcdserver: this member cannot reach a leader: connect again";
-const TOO_OLD: &str = "etcdserver: the connection has reached its maximum age: connect again";
+const MOVES: &str = "etcdserver: the tenant moves to another cluster: connect again";
+/// Well above the age in [`member_with_maximum_age`].
+const BEYOND_MAXIMUM_AGE: Duration = Duration::from_secs(3);
 
-/// Reads a watch without events until it ends with the error `text`. Returns the revision of its
-/// last progress notification.
-async fn drained(watch: &mut RawWatch, text: &str) -> Option<i64> {
-    let mut last = None;
+/// Reads a stream without events until it ends with the error `text`. Returns the watch id and the
+/// revision of each progress notification.
+async fn drained(watch: &mut RawWatch, text: &str) -> Vec<(i64, i64)> {
+    let mut notifications = Vec::new();
     loop {
         match soon("the end of a watch", watch.message()).await {
             Ok(response) => {
                 let response = response.unwrap();
                 assert!(
-                    response.events.is_empty() && !response.canceled,
+                    response.events.is_empty() && !response.created && !response.canceled,
                     "{response:?}"
                 );
-                if !response.created {
-                    last = Some(revision(&response.header));
-                }
+                notifications.push((response.watch_id, revision(&response.header)));
             }
             ended => {
                 refused(ended, Code::Unavailable, text);
-                return last;
+                return notifications;
             }
         }
+    }
+}
+
+/// A watch that asks for progress notifications, as those of a Kubernetes API server do.
+fn watch_with_progress(key: &str) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
+        progress_notify: true,
+        ..watch_key(key)
+    }
+}
+
+/// How many watch streams the first member has counted with this code.
+async fn ended_watches(cluster: &Cluster, code: &str) -> f64 {
+    let watch = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
+    let series = format!(r#"grpc_server_handled_total{{grpc_code="{code}",{watch}}}"#);
+    cluster.metric(0, &series).await
+}
+
+async fn wait_for_drain(cluster: &Cluster, reason: &str) {
+    let series = format!(r#"holdfast_connections_drained_total{{reason="{reason}"}}"#);
+    eventually(PATIENCE, "the drain", async || {
+        let page = cluster.page(0, "/metrics").await.unwrap();
+        page.text.contains(&series).then_some(())
+    })
+    .await;
+}
+
+/// Asserts that the stream ends, without another event.
+async fn ends(watch: &mut RawWatch) {
+    while let Ok(Some(response)) = within(3 * PATIENCE, "the end", watch.message()).await {
+        assert!(response.canceled, "{response:?}");
     }
 }
 
@@ -71,17 +106,16 @@ async fn an_isolated_member_sends_clients_elsewhere_and_still_serves_an_operator
     let (mut watch, seen) = RawWatch::on(&connect(), watch_key("k")).await;
     let needs_leader = connect().with_metadata(&[("hasleader", "true")]);
     let (mut impatient, _) = RawWatch::on(&needs_leader, watch_key("k")).await;
+    let (mut api_server, _) = RawWatch::on(&needs_leader, watch_with_progress("k")).await;
     cluster.network().isolate(isolated);
     let ended = drained(&mut watch, NO_LEADER);
     assert_eq!(
         within(Duration::from_secs(15), "the drain", ended).await,
-        Some(seen)
+        []
     );
-    refused(
-        soon("the end", impatient.message()).await,
-        Code::Unavailable,
-        "etcdserver: no leader",
-    );
+    let no_leader = "etcdserver: no leader";
+    assert_eq!(drained(&mut impatient, no_leader).await, []);
+    assert_eq!(drained(&mut api_server, no_leader).await, [(0, seen)]);
 
     // A later connection is drained, too, but its snapshot continues.
     let mut operator = connect();
@@ -122,6 +156,63 @@ async fn an_election_drains_no_connection() {
     assert!(!page.text.contains("holdfast_connections_drained_total{"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_notifies_only_watches_that_asked_and_counts_no_failure() {
+    holdfast_only!();
+    let (source, target) = pair(1).await;
+    let root = source.root();
+    let (mut plain, _) = RawWatch::on(&root, watch_key("k")).await;
+    // On this stream, only watch 2 has asked and is still open.
+    let (mut mixed, seen) = RawWatch::on(&root, watch_with_progress("k")).await;
+    let rejected = pb::WatchCreateRequest {
+        watch_id: -5,
+        ..watch_with_progress("k")
+    };
+    assert!(mixed.create(rejected).await.canceled);
+    mixed.create(watch_key("k")).await;
+    mixed.create(watch_with_progress("k")).await;
+    mixed.cancel(0).await;
+    assert!(mixed.next().await.canceled);
+    for _ in 0..3 {
+        root.put(put("other", "v")).await.unwrap();
+    }
+    root.compact(seen + 3).await.unwrap();
+
+    source.move_to(&target).await;
+    assert_eq!(drained(&mut plain, MOVES).await, []);
+    assert_eq!(drained(&mut mixed, MOVES).await, [(2, seen + 3)]);
+    eventually(PATIENCE, "both streams are counted", async || {
+        (ended_watches(&source.cluster, "Canceled").await >= 2.0).then_some(())
+    })
+    .await;
+    assert!(ended_watches(&source.cluster, "Unavailable").await < 1.0);
+
+    let start_revision = seen + 4;
+    let resumed = pb::WatchCreateRequest {
+        start_revision,
+        ..watch_with_progress("k")
+    };
+    let (mut watch, _) = RawWatch::on(&target.root(), resumed).await;
+    let written = target.root().put(put("k", "v")).await.unwrap();
+    assert_eq!(
+        event_text(&watch.events(1).await[0]),
+        format!("+k=v@{}", revision(&written.header))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shutdown_notifies_only_watches_that_asked() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(1, ClusterOptions::new().idle_neighbour());
+    let raw = cluster.raw(0);
+    let (mut watch, seen) = RawWatch::on(&raw, watch_key("k")).await;
+    watch.create(watch_with_progress("k")).await;
+    raw.put(put("other", "v")).await.unwrap();
+    cluster.terminate(0);
+    let stopped = "etcdserver: server stopped";
+    assert_eq!(drained(&mut watch, stopped).await, [(1, seen + 1)]);
+}
+
 fn member_with_maximum_age() -> Cluster {
     let mut cluster = Cluster::start(1, ClusterOptions::new().idle_neighbour());
     // The clients that set up the tenants do not retry.
@@ -131,36 +222,7 @@ fn member_with_maximum_age() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_watch_of_an_old_connection_resumes_after_a_compaction() {
-    holdfast_only!();
-    let cluster = member_with_maximum_age();
-    // On a loaded machine, the connection may be drained before the writes.
-    let last = eventually(PATIENCE, "progress up to the compaction", async || {
-        let (mut watch, seen) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
-        for _ in 0..3 {
-            cluster.raw(0).put(put("other", "v")).await.unwrap();
-        }
-        cluster.raw(0).compact(seen + 3).await.unwrap();
-        drained(&mut watch, TOO_OLD)
-            .await
-            .filter(|last| *last == seen + 3)
-    })
-    .await;
-    cluster.raw(0).put(put("k", "v")).await.unwrap();
-    let start_revision = last + 1;
-    let resumed = pb::WatchCreateRequest {
-        start_revision,
-        ..watch_key("k")
-    };
-    let (mut watch, _) = RawWatch::on(&cluster.raw(0), resumed).await;
-    assert_eq!(
-        event_text(&watch.events(1).await[0]),
-        format!("+k=v@{start_revision}")
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_age_of_a_connection_ends_keep_alives_but_no_waiting_call() {
+async fn watches_keep_alives_and_locks_continue_beyond_the_maximum_age() {
     holdfast_only!();
     let cluster = member_with_maximum_age();
     for id in [1, 2] {
@@ -170,18 +232,68 @@ async fn the_age_of_a_connection_ends_keep_alives_but_no_waiting_call() {
             .await
             .unwrap();
     }
-    let lock = async |raw: Raw, lease: i64| {
+    let lock = async |lease: i64| {
         let request = LockRequest {
             name: b("l"),
             lease,
         };
-        LockClient::new(raw.carrier).lock(request).await.unwrap();
+        let mut locks = LockClient::new(cluster.raw(0).carrier);
+        locks.lock(request).await.unwrap();
     };
-    lock(cluster.raw(0), 1).await;
-    let waiter = cluster.raw(0);
+    lock(1).await;
+    let (mut watch, _) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
+    let (renewals, requests) = mpsc::channel(1);
+    let mut leases = cluster.raw(0).lease;
+    let renewed = leases.lease_keep_alive(ReceiverStream::new(requests)).await;
+    let mut renewed = renewed.unwrap().into_inner();
     let release = async {
-        keep_alives_end(&waiter, TOO_OLD).await;
+        assert_eq!(watch.next_within(BEYOND_MAXIMUM_AGE).await, None);
+        wait_for_drain(&cluster, "age").await;
         cluster.raw(0).revoke(1).await.unwrap();
     };
-    tokio::join!(soon("the lock", lock(waiter.clone(), 2)), release);
+    tokio::join!(within(3 * PATIENCE, "the lock", lock(2)), release);
+
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
+    let renewal = pb::LeaseKeepAliveRequest { id: 2 };
+    renewals.send(renewal).await.unwrap();
+    let response = soon("the renewal", renewed.message()).await.unwrap();
+    assert_eq!(response.unwrap().ttl, 600);
+    assert!(ended_watches(&cluster, "Unavailable").await < 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_ends_a_watch_beyond_the_maximum_age() {
+    holdfast_only!();
+    let cluster = member_with_maximum_age();
+    let certificates = cluster.certificates();
+    let stolen = certificates.issue_inside("stolen", &TestLeaf::client("root"));
+    let (mut watch, _) = RawWatch::on(&cluster.raw_as(0, "stolen"), watch_key("k")).await;
+    assert_eq!(watch.next_within(BEYOND_MAXIMUM_AGE).await, None);
+    wait_for_drain(&cluster, "age").await;
+    let serials = vec![access::serial(&stolen.serial_hex)];
+    cluster.raw(0).revoke_credentials(serials).await.unwrap();
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    ends(&mut watch).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until a certificate expires"]
+async fn a_watch_continues_in_the_notice_period_of_its_certificate_and_ends_at_the_expiry() {
+    holdfast_only!();
+    let cluster = Cluster::start(1, ClusterOptions::new().idle_neighbour());
+    // The notice period is the last 12 s, which begin in 6 s.
+    let now = SystemTime::now();
+    let short = TestLeaf {
+        not_before: now - Duration::from_secs(42),
+        not_after: now + Duration::from_secs(18),
+        ..TestLeaf::client("root")
+    };
+    cluster.certificates().issue_inside("short", &short);
+    let (mut watch, _) = RawWatch::on(&cluster.raw_as(0, "short"), watch_key("k")).await;
+    wait_for_drain(&cluster, "certificate").await;
+    assert_eq!(watch.next_within(Duration::from_secs(1)).await, None);
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
+    ends(&mut watch).await;
 }

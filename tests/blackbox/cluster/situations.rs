@@ -104,16 +104,7 @@ impl Client {
         } else {
             Duration::from_secs(3)
         };
-        let next = async {
-            loop {
-                match self.watch.message().await {
-                    // A progress notification precedes the end of a drained stream.
-                    Ok(Some(response)) if response.events.is_empty() && !response.canceled => {}
-                    next => return next,
-                }
-            }
-        };
-        match tokio::time::timeout(patience, next).await {
+        match tokio::time::timeout(patience, self.watch.message()).await {
             Err(_) if writer.is_none() => "goes on".to_owned(),
             Err(_) => "silence".to_owned(),
             Ok(Ok(Some(response))) if response.canceled => "canceled".to_owned(),

@@ -9,7 +9,8 @@ as shop put owner of-shop
 endpoint=$(<shop/endpoint) quota=$(field .status.quota tenant shop -n apps)
 use_release "$tested"
 apply_crds
-configure --set clusters.main.image=registry.example/holdfast:previous
+# With the previous operator's limit of connections, the member need not restart.
+configure --set clusters.main.image=registry.example/holdfast:previous,clusters.main.settings.max-connections=13500
 
 stop_operator
 vanish tenant shop -n apps

@@ -19,11 +19,12 @@ prints "$last" field '.items | max_by(.metadata.creationTimestamp).metadata.name
 # The checker's few connections can miss a stale route, but hardly all those of the API server.
 not grep -E 'dial tcp [0-9.]+:2379: (i/o timeout|connect: )' api.log
 
-# The API server has about 60 connections, and the last member starts without any.
+# The API server has about 60 connections for new calls, and the last member starts without any. Its
+# watches stay on up to 60 old connections to the other members.
 is_balanced() {
     for pod in main-{0,1,2}; do
         metric "$pod" "holdfast_tenant_connections{tenant=\"$(name_of hosted)\"}"
-    done | jq -ces '., length == 3 and min > add / 5'
+    done | jq -ces '., length == 3 and min > add / 10'
 }
 eventually is_balanced
 eventually all_types_work

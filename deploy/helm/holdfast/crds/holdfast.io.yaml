@@ -656,8 +656,9 @@ spec:
               connections:
                 default: 200
                 description: |-
-                  The limit of connections to each member. It is reserved in the cluster's capacity. A
-                  Kubernetes API server keeps about 60, and one for each CustomResourceDefinition.
+                  The connections to each member. They are reserved in the cluster's capacity. A Kubernetes
+                  API server keeps about 60, and one for each CustomResourceDefinition. The limit is twice as
+                  high, because watches keep an old connection open.
                 format: int64
                 maximum: 1000000.0
                 minimum: 1.0

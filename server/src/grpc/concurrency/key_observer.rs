@@ -123,8 +123,8 @@ impl KeyObserver {
         }
         KeyWatches {
             observer: self.clone(),
-            // Ignore less urgent drains: the age of a connection must not cost a waiter its
-            // position in the queue.
+            // Ignore less urgent drains: a degraded member must not cost a waiter its position in
+            // the queue.
             end: stream_end_or_drain(connection, self.wants_leader, DrainReason::NoLeader),
             id,
             inbox,

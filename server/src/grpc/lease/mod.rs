@@ -135,7 +135,7 @@ impl<'a> LeaseService<'a> {
                 return Err(status);
             }
         };
-        let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Age);
+        let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Degraded);
         let responses = KeepAliveStream::new(
             request.into_inner(),
             self.connection.clone(),

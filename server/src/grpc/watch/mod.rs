@@ -4,6 +4,7 @@
 //! The *hub* is the thread that matches events to watches. It puts its *deliveries* for a stream,
 //! such as events or the confirmation of a watch, into the stream's [`sink`].
 
+mod progress;
 pub(crate) mod sink;
 
 use super::requirements::check_watched_key;
@@ -11,7 +12,9 @@ use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
-use crate::calls::stream::{ResponseStream, StreamEnd, StreamGuard, stream_end};
+use crate::calls::stream::{ResponseStream, StreamGuard, stream_end_or_drain};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use holdfast_api::grpc::{from_wire, status};
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
@@ -26,11 +29,12 @@ use holdfast_state::Tenant;
 use holdfast_state::watch::{
     CancelReason, Delivery, DeliveryKind, Message, SharedSink, StreamId, WatchRequest,
 };
+use progress::ProgressWatches;
 use sink::{StreamSink, next_stream_id};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
@@ -39,10 +43,10 @@ use tonic::{Request, Status};
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_POLL: usize = 64;
 
-/// How often a drained stream asks for its last progress notification. The hub gives none while a
+/// How often an ending stream asks for its last progress notification. The hub gives none while a
 /// watch catches up.
 const LAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// How many times a drained stream asks, before it ends without a progress notification.
+/// How many times an ending stream asks, before it ends without a progress notification.
 const LAST_PROGRESS_ATTEMPTS: u32 = 10;
 
 /// The handlers of `etcdserverpb.Watch`.
@@ -82,22 +86,23 @@ impl<'a> WatchService<'a> {
             .as_ref()
             .ok()
             .filter(|identity| identity.key.is_some());
-        let end_conditions = FuturesUnordered::<StreamEnd>::new();
+        let end_conditions = FuturesUnordered::<BoxFuture<'static, End>>::new();
         // A stream that a token has opened ends when that identity is no longer valid.
         if let Some(identity) = by_token.cloned() {
             end_conditions.push(Box::pin(async move {
                 identity.ended().await;
-                match identity.authenticated_by {
+                End::Now(match identity.authenticated_by {
                     AuthenticatedBy::External => status::denied(Denied::InvalidToken),
                     // UNAVAILABLE is the only code after which Holdfast's clients log in again and
                     // resume their watches.
                     _ => Status::unavailable(
                         "etcdserver: the signing key of the auth token was retired",
                     ),
-                }
+                })
             }));
         }
-        end_conditions.push(stream_end(self.connection, call.wants_leader()));
+        let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Degraded);
+        end_conditions.push(Box::pin(end.map(End::AfterProgress)));
         let id = next_stream_id();
         let sink = StreamSink::new(
             self.connection,
@@ -112,17 +117,15 @@ impl<'a> WatchService<'a> {
             tenant: self.tenant.id,
             sink: shared,
         });
-        let drained = Arc::new(OnceLock::new());
-        end_conditions.push(drain(self.connection, id, sink.clone(), drained.clone()));
         let responses = WatchStream {
             id,
             requests: Some(request.into_inner()),
-            has_failed: false,
+            phase: Phase::Open,
             sink,
             connection: self.connection.clone(),
             identity,
             end_conditions,
-            drained,
+            progress_watches: ProgressWatches::default(),
             pending_watch: None,
             reservation: None,
             reservation_task: JoinSet::new(),
@@ -132,27 +135,23 @@ impl<'a> WatchService<'a> {
     }
 }
 
-/// Asks for a progress notification when the connection is drained, and resolves if none comes.
-/// Clients resume after the last revision that they saw. Without the notification, that revision
-/// may be old for a quiet watch, and compacted.
-fn drain(
-    connection: &Connection,
-    stream: StreamId,
-    sink: Arc<StreamSink>,
-    drained: Arc<OnceLock<DrainReason>>,
-) -> StreamEnd {
-    let draining = connection.drain.wait_for_stream_end(DrainReason::Age);
-    let inbox = connection.node().state.tenants.inbox().clone();
-    Box::pin(async move {
-        let reason = draining.await;
-        drained.get_or_init(|| reason);
-        for _ in 0..LAST_PROGRESS_ATTEMPTS {
-            sink.count_request(0);
-            inbox.push(Message::Progress { stream });
-            tokio::time::sleep(LAST_PROGRESS_INTERVAL).await;
-        }
-        reason.status()
-    })
+/// How a stream must end.
+enum End {
+    Now(Status),
+    /// After the last [`progress`] notifications, because the client resumes on another member.
+    AfterProgress(Status),
+}
+
+/// The phases of a stream, in order. The two in the middle are only for the last [`progress`]
+/// notifications, and have the error with which the stream then ends.
+enum Phase {
+    Open,
+    /// Waits until the hub confirms that all watches are up to date.
+    AwaitingProgress(Status),
+    /// Sends the notifications for this revision.
+    Notifying(Status, i64),
+    /// The stream has ended with an error.
+    Failed,
 }
 
 /// The responses of one watch stream.
@@ -160,16 +159,14 @@ struct WatchStream {
     id: StreamId,
     /// `None` once the client has closed its side of the stream.
     requests: Option<RequestStream<pb::WatchRequest>>,
-    /// Whether the stream has ended with an error.
-    has_failed: bool,
+    phase: Phase,
     sink: Arc<StreamSink>,
     connection: Arc<Connection>,
     /// The caller that opened the stream.
     identity: Result<Arc<Identified>, Status>,
     /// Futures that resolve when the stream must end. They are polled only when they are woken.
-    end_conditions: FuturesUnordered<StreamEnd>,
-    /// Once set, the stream ends after the next progress notification for all its watches.
-    drained: Arc<OnceLock<DrainReason>>,
+    end_conditions: FuturesUnordered<BoxFuture<'static, End>>,
+    progress_watches: ProgressWatches,
     /// A watch that waits for its audit record, or for a grant that this member has not applied
     /// yet. Later requests wait for it.
     pending_watch: Option<PendingWatch>,
@@ -289,7 +286,7 @@ impl WatchStream {
 
     /// Audits the decision about a watch, and tells the hub to create or refuse it.
     fn finish_create(
-        &self,
+        &mut self,
         request: WatchRequest,
         granted: Result<Caller, Status>,
         entry: &AuditEntry,
@@ -300,6 +297,7 @@ impl WatchStream {
             granted.as_ref().err(),
             started_at.elapsed(),
         );
+        self.progress_watches.record_request(request.progress);
         match granted {
             Ok(caller) => self.send_to_hub(Message::Create {
                 stream: self.id,
@@ -362,8 +360,50 @@ impl WatchStream {
     /// Ends the stream with an error.
     fn fail(&mut self, status: Status) -> Option<Result<encoded::WatchResponse, Status>> {
         self.guard.code = status.code();
-        self.has_failed = true;
+        self.phase = Phase::Failed;
         Some(Err(status))
+    }
+
+    /// Resolves when the stream must end at once. If it must first send the last progress
+    /// notifications, this asks the hub for them, and resolves only if none comes.
+    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        while let Some(end) = ready!(Pin::new(&mut self.end_conditions).poll_next(context)) {
+            let node = self.connection.node();
+            // A member whose certificate is revoked serves nothing.
+            let status = match end {
+                End::AfterProgress(status)
+                    if !self.progress_watches.is_empty() && !node.is_revoked() =>
+                {
+                    status
+                }
+                End::Now(status) | End::AfterProgress(status) => return Poll::Ready(status),
+            };
+            self.phase = Phase::AwaitingProgress(status.clone());
+            let (stream, sink) = (self.id, self.sink.clone());
+            let inbox = node.state.tenants.inbox().clone();
+            self.end_conditions.push(Box::pin(async move {
+                for _ in 0..LAST_PROGRESS_ATTEMPTS {
+                    sink.count_request(0);
+                    inbox.push(Message::Progress { stream });
+                    tokio::time::sleep(LAST_PROGRESS_INTERVAL).await;
+                }
+                End::Now(status)
+            }));
+        }
+        Poll::Pending
+    }
+
+    /// Returns the next of the last progress notifications, and after them the error `status`.
+    fn notify_or_fail(
+        &mut self,
+        status: Status,
+        revision: i64,
+    ) -> Option<Result<encoded::WatchResponse, Status>> {
+        let Some(notification) = self.progress_watches.pop_notification(revision) else {
+            return self.fail(status);
+        };
+        self.phase = Phase::Notifying(status, revision);
+        Some(Ok(self.delivery_to_wire(notification)))
     }
 
     fn delivery_to_wire(&self, delivery: Delivery) -> encoded::WatchResponse {
@@ -405,7 +445,7 @@ impl Stream for WatchStream {
         let this = self.get_mut();
         let mut handled_requests = 0;
         // First pass the client's requests to the hub, as long as the sink has room for them.
-        while !this.has_failed
+        while !matches!(this.phase, Phase::Failed)
             && this.poll_pending_watch(context)
             && this.sink.accepts_requests()
             && let Some(requests) = &mut this.requests
@@ -427,10 +467,10 @@ impl Stream for WatchStream {
                 Poll::Pending => break,
             }
         }
-        if this.has_failed {
+        if matches!(this.phase, Phase::Failed) {
             return Poll::Ready(None);
         }
-        if let Poll::Ready(Some(status)) = Pin::new(&mut this.end_conditions).poll_next(context) {
+        if let Poll::Ready(status) = this.poll_end(context) {
             return Poll::Ready(this.fail(status));
         }
         // A client that has selected its tenant only by host name loses access when authentication
@@ -443,6 +483,9 @@ impl Stream for WatchStream {
         };
         if let Err(denied) = checked {
             return Poll::Ready(this.fail(status::denied(denied)));
+        }
+        if let Phase::Notifying(status, revision) = &this.phase {
+            return Poll::Ready(this.notify_or_fail(status.clone(), *revision));
         }
         // Release the memory of the previous response, and take the next delivery.
         this.reservation = None;
@@ -461,14 +504,14 @@ impl Stream for WatchStream {
             {
                 return this.fail(Status::unavailable(reason));
             }
-            // Watch ID -1 means all watches. A drained stream ends after this notification.
+            // Watch ID -1 means all watches, so the client must not get this notification itself.
             if matches!(delivery.kind, DeliveryKind::Progress)
                 && delivery.watch_id == -1
-                && let Some(reason) = this.drained.get()
+                && let Phase::AwaitingProgress(status) = &this.phase
             {
-                this.end_conditions
-                    .push(Box::pin(std::future::ready(reason.status())));
+                return this.notify_or_fail(status.clone(), delivery.revision);
             }
+            this.progress_watches.record_delivery(&delivery);
             Some(Ok(this.delivery_to_wire(delivery)))
         })
     }
