@@ -114,7 +114,9 @@ impl<'a> WriteAdmission<'a> {
         self.validate(command).map_err(refuse)?;
         let exceeded = |refusal: Refusal| limit_exceeded(tenant, &refusal);
         let keys = tenant.check_request_limits(command).map_err(exceeded)?;
-        let key_bytes = QuotaCheck::new(self.connection).reserve_key_bytes(command)?;
+        let key_bytes = QuotaCheck::new(self.connection)
+            .reserve_key_bytes(command)
+            .await?;
         let lease_keys = match tenant.deleted_keys_max(self.settings.max_deleted_keys) {
             Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,

@@ -106,21 +106,30 @@ impl<'a> QuotaCheck<'a> {
         Err(status::refused(&Refusal::TooManyRequests))
     }
 
-    /// Reserves the new keys of a command within [`TenantLimit::TotalKeyBytes`].
-    pub(crate) fn reserve_key_bytes(
+    /// Reserves the new keys of a command within [`TenantLimit::TotalKeyBytes`]. At the limit, it
+    /// waits for the removal of compacted keys, like [`QuotaCheck::reserve_space`].
+    pub(crate) async fn reserve_key_bytes(
         &self,
         command: &Command,
     ) -> Result<Option<KeyBytesReservation>, Status> {
-        let tenant = self.tenant;
-        let Some(limit) = tenant.total_key_bytes_max(self.node.settings().total_key_bytes) else {
+        let (node, tenant) = (self.node, self.tenant);
+        let Some(limit) = tenant.total_key_bytes_max(node.settings().total_key_bytes) else {
             return Ok(None);
         };
-        tenant
-            .reserve_key_bytes(command, limit)
-            .map_err(|refusal| match refusal {
-                Refusal::NoSpace => key_bytes_exceeded(tenant, limit),
-                refusal => status::refused(&refusal),
-            })
+        let mut delay = RETRY_DELAY_MIN;
+        let mut may_shrink = true;
+        for attempt in 0..ATTEMPTS_MAX {
+            match tenant.reserve_key_bytes(command, limit) {
+                Err(Refusal::NoSpace) if may_shrink && tenant.compacted() > 0 => {}
+                Err(Refusal::NoSpace) => break,
+                result => return result.map_err(|refusal| status::refused(&refusal)),
+            }
+            // One more attempt follows: the removal may have ended since this one.
+            may_shrink = attempt < REMOVAL_ATTEMPTS && !node.store.compaction.is_done(tenant);
+            Box::pin(tokio::time::sleep(delay)).await;
+            delay = RETRY_DELAY_MAX.min(delay * 2);
+        }
+        Err(key_bytes_exceeded(tenant, limit))
     }
 
     /// Rejects a request that adds data while the tenant is too large for the free disk space.

@@ -74,6 +74,9 @@ impl Mvcc {
             self.key_bytes += row.key.len();
         } else {
             self.superseded += 1;
+            if inserted.previous.is_none() {
+                self.kept_tombstones.subtract(row.key);
+            }
         }
         self.revision = row.revision.main;
         inserted.previous

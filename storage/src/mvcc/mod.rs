@@ -31,6 +31,7 @@ mod view;
 
 pub use generations::{Generation, Generations};
 pub use import::{IMPORTED_REVISION_MAX, ImportCheck};
+pub use prune::KeptTombstones;
 pub use range::Range;
 pub use restore::{REVISION_MAX, Restore, RestoreError, RowHeader};
 pub use txn::{Deleted, Put, WriteTxn};
@@ -56,6 +57,9 @@ pub struct Mvcc {
     key_bytes: usize,
     /// Number of versions that are not current, for the memory estimate.
     superseded: usize,
+    kept_tombstones: KeptTombstones,
+    /// The compaction mark for which `kept_tombstones` was counted.
+    counted_at: i64,
 }
 
 /// Why a revision cannot be compacted.
@@ -95,6 +99,8 @@ impl Mvcc {
             compacted: NEVER_COMPACTED,
             key_bytes: 0,
             superseded: 0,
+            kept_tombstones: KeptTombstones::default(),
+            counted_at: NEVER_COMPACTED,
         }
     }
 
@@ -182,10 +188,25 @@ impl Mvcc {
         let removed_keys = keys - self.root.sum.keys;
         self.superseded -= pass.dropped.len() - removed_keys;
         self.key_bytes -= pass.key_bytes;
+        self.count_kept_tombstones();
         Pruned {
             dropped: pass.dropped,
             done: self.is_pruned(),
         }
+    }
+
+    /// Counts them once for each compaction, when its garbage is gone.
+    fn count_kept_tombstones(&mut self) {
+        if self.counted_at != self.compacted && self.is_pruned() {
+            let mut kept = KeptTombstones::default();
+            self.root.count_tombstones(self.compacted, &mut kept);
+            (self.kept_tombstones, self.counted_at) = (kept, self.compacted);
+        }
+    }
+
+    /// The tombstones that the last completely pruned compaction has kept.
+    pub fn kept_tombstones(&self) -> KeptTombstones {
+        self.kept_tombstones
     }
 
     /// Whether nothing is left to remove at the compaction mark.

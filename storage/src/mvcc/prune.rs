@@ -21,7 +21,49 @@ pub(super) struct PrunePass {
     pub(super) key_bytes: usize,
 }
 
+/// The keys that were deleted in the revision of the last compaction. A watch can start at that
+/// revision, so their tombstones stay until a compaction at a later one (etcd#18089).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeptTombstones {
+    /// Their number.
+    pub keys: usize,
+    /// The total length of their keys.
+    pub key_bytes: usize,
+}
+
+impl KeptTombstones {
+    /// Subtracts a deleted key that is written again. It may have been deleted in a later revision,
+    /// so the counts can become too low, but never too high.
+    pub(super) fn subtract(&mut self, key: &[u8]) {
+        self.keys = self.keys.saturating_sub(1);
+        self.key_bytes = self.key_bytes.saturating_sub(key.len());
+    }
+}
+
 impl Subtree {
+    /// Adds the keys that were deleted in the revision `mark`, and not written since. The tree must
+    /// be pruned up to `mark`. Then only the changes of two revisions are visited.
+    pub(super) fn count_tombstones(&self, mark: i64, kept: &mut KeptTombstones) {
+        if self.sum.garbage_at > mark.saturating_add(1) {
+            return;
+        }
+        match &self.node {
+            Node::Leaf(leaf) => {
+                for at in 0..leaf.entries.len() {
+                    if !leaf.entries.is_live(at) && leaf.entries.newest(at) == mark {
+                        kept.keys += 1;
+                        kept.key_bytes += leaf.keys.get(at).len();
+                    }
+                }
+            }
+            Node::Inner(inner) => {
+                for child in &inner.children {
+                    child.count_tombstones(mark, kept);
+                }
+            }
+        }
+    }
+
     /// Removes garbage from the tree with this root, as far as `pass` allows.
     pub(super) fn prune_root(&mut self, pass: &mut PrunePass) {
         self.prune(pass);

@@ -288,13 +288,16 @@ impl Restore {
             }
             leaves.push(leaf);
         }
-        Ok(Mvcc {
+        let mut mvcc = Mvcc {
             root: build(leaves),
             revision,
             compacted,
             key_bytes: slots.iter().map(|slot| slot.len as usize).sum(),
             superseded,
-        })
+            ..Mvcc::new()
+        };
+        mvcc.count_kept_tombstones();
+        Ok(mvcc)
     }
 }
 

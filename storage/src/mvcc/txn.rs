@@ -84,6 +84,9 @@ impl<'a> WriteTxn<'a> {
             self.mvcc.key_bytes += key.len();
         } else {
             self.mvcc.superseded += 1;
+            if inserted.previous.is_none() {
+                self.mvcc.kept_tombstones.subtract(key);
+            }
         }
         self.next.sub += 1;
         self.mvcc.revision = self.next.main;

@@ -46,6 +46,36 @@ fn keys_count_from_their_admission_until_they_are_pruned() {
     write(node, 5, put("bcde", 0)).unwrap();
 }
 
+/// Deletes all keys in one revision, and compacts at that revision.
+fn delete_all_and_compact(node: &mut Node) {
+    let delete = Command::DeleteRange(DeleteRange {
+        keys: KeyRange::All,
+        previous: false,
+    });
+    write(node, 0, delete).unwrap();
+    let revision = node.tenant(ID).revision();
+    write(node, 0, Command::Compact { revision }).unwrap();
+    assert!(node.prune(ID, 100, true));
+}
+
+#[test]
+fn keys_that_were_deleted_in_the_compacted_revision_count_only_if_they_are_written_again() {
+    let node = &mut Node::new();
+    write(node, 5, put("12345", 0)).unwrap();
+    delete_all_and_compact(node);
+    assert_eq!(node.tenant(ID).total_key_bytes(), 0);
+    node.machine().tenants().store().persist().unwrap();
+    node.restart();
+    write(node, 5, put("a", 0)).unwrap();
+    assert_eq!(write(node, 5, put("12345", 0)), FULL);
+    write(node, 6, put("12345", 0)).unwrap();
+    assert_eq!(node.tenant(ID).total_key_bytes(), 6);
+    // The limit may have been lowered far below what the tenant had.
+    delete_all_and_compact(node);
+    write(node, 1, put("b", 0)).unwrap();
+    assert_eq!(write(node, 1, put("c", 0)), FULL);
+}
+
 #[test]
 fn a_rollback_may_stage_the_limit_or_what_the_tenant_has() {
     let node = &mut Node::new();

@@ -1,6 +1,7 @@
 //! Checks a client's requests against the limits of its tenant, before they enter the log.
 
 use crate::command::Command;
+use crate::kv::bounds::ROW_OVERHEAD_BYTES;
 use crate::kv::read_cost::{CountedKeys, changed_keys, check_visits, keys};
 use crate::leases::reservation::{LeaseReservation, attached_leases};
 use crate::request::response::Refusal;
@@ -34,15 +35,18 @@ impl Tenant {
         })
     }
 
+    /// The free part of the quota. The tombstones that a compaction keeps do not count: only a
+    /// compaction after a further write removes them, and they could prevent that write.
     pub(super) fn free_bytes(&self) -> u64 {
+        let kept = self.index.read().summary().kept_tombstones;
+        let kept_bytes = kept.keys as u64 * ROW_OVERHEAD_BYTES + kept.key_bytes as u64;
         let quota = self.quota_bytes().unwrap_or(u64::MAX);
-        quota.saturating_sub(self.size_bytes())
+        quota.saturating_sub(self.size_bytes().saturating_sub(kept_bytes))
     }
 
     /// Whether a request that needs `cost` more bytes fits into the quota.
     pub fn has_space(&self, cost: u64) -> bool {
-        self.quota_bytes()
-            .is_none_or(|quota| self.size_bytes().saturating_add(cost) < quota)
+        cost < self.free_bytes()
     }
 
     /// Maximum keys that a request may delete, and that a lease may have. `member_limit` is this

@@ -12,7 +12,7 @@ use crate::tenant_state::space::RowBytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::{RowHeaders, Store};
 use holdfast_storage::lease::LeaseTable;
-use holdfast_storage::mvcc::{KeySpan, Mvcc, RowHeader};
+use holdfast_storage::mvcc::{KeptTombstones, KeySpan, Mvcc, RowHeader};
 use holdfast_storage::{Revision, TenantId};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -40,6 +40,7 @@ pub(crate) struct IndexSummary {
     pub(crate) keys: usize,
     pub(crate) key_bytes: usize,
     pub(crate) versions: usize,
+    pub(crate) kept_tombstones: KeptTombstones,
     /// Whether the index was never loaded. The numbers of keys and versions are then 0.
     pub(crate) is_unread: bool,
 }
@@ -52,8 +53,15 @@ impl IndexSummary {
             keys: mvcc.keys(),
             key_bytes: mvcc.key_bytes(),
             versions: mvcc.versions(),
+            kept_tombstones: mvcc.kept_tombstones(),
             is_unread: false,
         }
+    }
+
+    /// The length of the keys that count for the limit `total-key-bytes`.
+    pub(super) fn charged_key_bytes(&self) -> u64 {
+        self.key_bytes
+            .saturating_sub(self.kept_tombstones.key_bytes) as u64
     }
 }
 
@@ -65,6 +73,7 @@ impl Index {
             keys: 0,
             key_bytes: 0,
             versions: 0,
+            kept_tombstones: KeptTombstones::default(),
             is_unread: true,
         }))
     }

@@ -2,12 +2,17 @@
 //!
 //! A deleted key stays in the index until it is pruned, which each member does at its own pace. So
 //! the limit is checked before a command enters the log, and never when it is applied.
+//!
+//! The tombstones that a compaction keeps do not count. Only a compaction after a further write
+//! removes them, and a tenant that has deleted all its keys at the limit could not make that write.
+//! They were live keys before, so the index has at most twice the limit.
 
 use crate::command::Command;
 use crate::request::response::Refusal;
 use crate::tenant_registry::TenantLimit;
 use crate::tenant_state::Tenant;
 use crate::tenant_state::admission::visit_puts;
+use crate::tenant_state::index::IndexSummary;
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::{RollbackPart, RollbackStep};
 use holdfast_storage::mvcc::KeySpan;
@@ -33,7 +38,7 @@ impl Drop for KeyBytesReservation {
 impl Tenant {
     /// What counts for [`TenantLimit::TotalKeyBytes`] on this member.
     pub fn total_key_bytes(&self) -> u64 {
-        self.index.read().summary().key_bytes as u64
+        self.index.read().summary().charged_key_bytes()
     }
 
     /// [`TenantLimit::TotalKeyBytes`], or else this member's default; `None` means no limit.
@@ -77,11 +82,18 @@ impl Tenant {
         let index = self.loaded_index()?;
         let (mut bytes, mut new) = (held, HashSet::new());
         visit_written_keys(command, |key| {
-            if index.view().stored_keys(KeySpan::point(key)) == 0 && new.insert(key) {
+            // A deleted key is counted already, unless it may be one of the kept tombstones.
+            let is_counted = if index.kept_tombstones().key_bytes == 0 {
+                index.view().stored_keys(KeySpan::point(key)) > 0
+            } else {
+                index.get(key).is_some()
+            };
+            if !is_counted && new.insert(key) {
                 bytes += key.len() as u64;
             }
         });
-        self.take_key_bytes(bytes, limit.saturating_sub(index.key_bytes() as u64))
+        let charged = IndexSummary::of(&index).charged_key_bytes();
+        self.take_key_bytes(bytes, limit.saturating_sub(charged))
     }
 
     /// Reserves `bytes`, unless all reservations together would exceed `free`.

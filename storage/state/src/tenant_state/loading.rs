@@ -137,8 +137,13 @@ impl Tenant {
             *self.index.write() = Index::Loaded(mvcc);
             return Ok(None);
         }
-        // A later load must give the index that was unloaded.
-        if IndexSummary::of(&mvcc) != *summary {
+        // A later load must give the index that was unloaded. Only the count of kept tombstones
+        // may differ, because writes can make it too low.
+        let loaded = IndexSummary {
+            kept_tombstones: summary.kept_tombstones,
+            ..IndexSummary::of(&mvcc)
+        };
+        if loaded != *summary {
             return Err(damaged(format!(
                 "the store has {} rows and {} keys instead of {} and {}",
                 mvcc.versions(),
