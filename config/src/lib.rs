@@ -14,13 +14,15 @@
 //! typed [`Config`] with `bootstrap`, `discovery_service`, `security`, `issuer`, `audit`, `log` and
 //! `profile`. `validate` checks combinations of settings. [`Config::check_founding`] and
 //! [`Config::check_bootstrap`] check what applies only to a new data directory. `image` has the
-//! defaults of the container image. `removed` lists the settings that only earlier releases had.
+//! defaults of the container image. `cgroup` lowers the defaults for memory. `removed` lists the
+//! settings that only earlier releases had.
 
 mod allowed;
 mod audit;
 mod backup;
 mod bootstrap;
 mod build;
+mod cgroup;
 mod cluster_checks;
 mod command_line;
 mod config;
@@ -107,8 +109,8 @@ pub enum Outcome {
 /// * `arguments` — the remaining arguments.
 /// * `environment` — all variables (`std::env::vars_os()`). Only `ETCD_*` and `HOLDFAST_*` are
 ///   read, and in the container image `ALLOW_NONE_AUTHENTICATION`.
-/// * `read_file` — reads the files given by `--config-file` and `--env-file`. Outside of the
-///   container image, it is called only if there is one.
+/// * `read_file` — reads the files given by `--config-file` and `--env-file`, those of the
+///   container image, and those with the memory limit of the process's cgroup.
 ///
 /// # Errors
 ///
@@ -168,6 +170,7 @@ pub fn load(
         image.apply(&mut settings, is_bare, &read_file)?;
     }
     environment::refuse_wrong_prefix(&with_wrong_prefix, &settings)?;
+    cgroup::lower_defaults(&mut settings, &read_file)?;
 
     let print = command_line::switch(&flags, Key::PrintConfig)?;
     let config = build::config(settings)?;

@@ -120,13 +120,14 @@ rows! {
         "Maximum total length of the keys of each tenant, unless its limit of this name is set. Keys are in memory, and \
          deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456").shared();
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
-        "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
+        "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share. \
+         The default is at most a quarter of the cgroup's memory limit.")
         .unit("bytes");
     ValueCacheBytes = Row::new(Holdfast, "value-cache-bytes", Int(0, MAX), "4194304",
         "Size of the cache for recently used values. Other values are read from disk.").unit("bytes");
     ValueCacheMaxBytes = Row::new(Holdfast, "value-cache-max-bytes", Int(0, MAX), "67108864",
         "Size to which that cache grows while thousands of single keys are read each second. 0 keeps it \
-         from growing.").unit("bytes");
+         from growing. The default is at most a sixteenth of the cgroup's memory limit.").unit("bytes");
     SnapshotCatchupBytes = Row::new(Holdfast, "snapshot-catchup-bytes", Int(0, 1 << 40), "1073741824",
         "Maximum size of the raft log that the leader keeps for an unreachable member, if it is not larger than the \
          data. A member that needs more receives a snapshot. 0 disables it.")
@@ -151,7 +152,8 @@ rows! {
         "Minimum length of new passwords.").unit("bytes").strict("12").shared();
     // The minimum is the memory of one new hash (19 MiB).
     LoginMemoryBytes = Row::new(Users, "login-memory-bytes", Int(LOGIN_HASH_BYTES, 1 << 40), "67108864",
-        "Maximum memory for password hashing. Each hash needs 19 MiB; further logins wait.").unit("bytes");
+        "Maximum memory for password hashing. Each hash needs 19 MiB; further logins wait. The default is at most an \
+         eighth of the cgroup's memory limit.").unit("bytes");
     OidcAllowedOrigins = Row::new(Users, "oidc-allowed-origins", List, "",
         "Origins, such as https://idp.example:8443, from which this member may fetch the discovery documents and keys \
          of the tenants' OpenID Connect issuers. Empty permits none.");

@@ -92,7 +92,9 @@ fn request_page(probe: &FakeProbe, method: &str, target: &str) -> (u16, String) 
 
 fn config(flags: &[&str]) -> Config {
     let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    match holdfast_config::load("etcd".as_ref(), flags, [], |_| unreachable!("no file")) {
+    match holdfast_config::load("etcd".as_ref(), flags, [], |_| {
+        Err(std::io::ErrorKind::NotFound.into())
+    }) {
         Ok(holdfast_config::Outcome::Serve(config)) => *config,
         other => panic!("{other:?}"),
     }

@@ -28,7 +28,9 @@ fn config(name: &str, advertised: &str, more: &[&str]) -> Config {
         "--discovery-srv=example.com".to_owned(),
     ];
     flags.extend(more.iter().map(|flag| (*flag).to_owned()));
-    match holdfast_config::load("etcd".as_ref(), flags, [], |_| unreachable!("no file")) {
+    match holdfast_config::load("etcd".as_ref(), flags, [], |_| {
+        Err(io::ErrorKind::NotFound.into())
+    }) {
         Ok(holdfast_config::Outcome::Serve(config)) => *config,
         other => panic!("{other:?}"),
     }
