@@ -129,7 +129,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Access/AccessExport",
         Policy::Duty(Duty::Auditor),
     ),
-    // Only administrators may ask about the access of another caller.
+    // Only administrators and auditors may ask about the access of another caller.
     ("/holdfast.admin.v1.Access/CanI", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Access/ListRevocations",
@@ -138,7 +138,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
     ("/holdfast.admin.v1.Access/Revoke", Policy::TenantAdmin),
     ("/holdfast.admin.v1.Access/Unrevoke", Policy::TenantAdmin),
     ("/holdfast.admin.v1.Access/WhoAmI", Policy::Authenticated),
-    ("/holdfast.admin.v1.Access/WhoCan", Policy::TenantAdmin),
+    (
+        "/holdfast.admin.v1.Access/WhoCan",
+        Policy::Duty(Duty::Auditor),
+    ),
     (
         "/holdfast.admin.v1.Admin/EncryptionStatus",
         Policy::PlatformMonitor,

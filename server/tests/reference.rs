@@ -63,8 +63,8 @@ fn the_reference_page_of_settings_is_current() {
 /// Who may call an RPC. Some handlers require more than the policy: see their `RequiredRole`.
 fn callers(rpc: Rpc, policy: Policy) -> String {
     let text = match (rpc.method(), policy) {
-        ("UserChangePassword" | "CanI", _) => "the user itself, or a tenant administrator",
-        ("UserGet" | "GetUserLimits", _) => "the user itself, or `holdfast:auditor`",
+        ("UserChangePassword", _) => "the user itself, or a tenant administrator",
+        ("UserGet" | "GetUserLimits" | "CanI", _) => "the user itself, or `holdfast:auditor`",
         ("RoleGet" | "GetRoleLimits", _) => "a user with that role, or `holdfast:auditor`",
         ("AccessApply", _) => "a tenant administrator; for a dry run, `holdfast:auditor`",
         ("UserGrantRole" | "UserRevokeRole", _) => {

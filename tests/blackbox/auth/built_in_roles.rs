@@ -37,6 +37,7 @@ const ROLES: [(&str, &[&str]); 4] = [
             "GetRoleLimits",
             "AccessExport",
             "ListRevocations",
+            "WhoCan",
         ],
     ),
 ];
@@ -102,7 +103,8 @@ async fn check_variants(client: &Raw, role: &str, sees_platform: bool) {
         ..merging(spec(vec![], vec![user("u", &["root"])]))
     };
     assert_served_if(role == "holdfast:auditor", client.access_apply(diff).await);
-    denied(client.can_i("somebody", (Kind::Read, "a", "")).await);
+    let of_another = client.can_i("somebody", (Kind::Read, "a", "")).await;
+    assert_served_if(role == "holdfast:auditor", of_another);
     let health = client.call_by_path("/holdfast.admin.v1.Admin/Health", Default::default());
     let health = HealthResponse::decode(health.await.unwrap().unwrap()).unwrap();
     assert_eq!(health.platform.is_some(), sees_platform, "{role}");

@@ -198,7 +198,7 @@ async fn users_and_roles(context: &Context, rights: &Rights) -> Result<Markup, P
         h1 { "Access" }
         @if rights.is_auth_off { (note("Authentication is off, so these rights have no effect.")) }
         div.columns {
-            @if rights.is_admin { (who_form("")) }
+            (who_form(""))
             form.row action="access" role="search" {
                 (field("Users and roles whose name contains", "filter", context.text("filter")))
                 button { "Search" }
@@ -332,8 +332,10 @@ async fn grants_on_etcd(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool),
 
 async fn readers(context: &Context) -> Result<Markup, Problem> {
     let (key, rights) = (context.key("key")?, context.rights().await?);
-    if !rights.is_admin {
-        return Err("Only users with the role root may ask who may read a key.".into());
+    if !rights.is_auditor() {
+        return Err(
+            "Only users with the role root or holdfast:auditor may ask who may read a key.".into(),
+        );
     }
     let (grants, is_complete) = match rights.identity {
         _ if rights.is_auth_off => (Grants::new(), true),

@@ -64,7 +64,7 @@ fn link_at(context: &Context, page: &str, key: &[u8], revision: i64) -> String {
 pub(super) fn heading(context: &Context, key: &[u8], current: &str) -> Markup {
     let rights = context.app.rights.last().unwrap_or_default();
     let mut tabs = vec![("key", "Value"), ("history", "History"), ("watch", "Watch")];
-    tabs.extend(rights.is_admin.then_some(("who", "Who may read it?")));
+    tabs.extend(rights.is_auditor().then_some(("who", "Who may read it?")));
     tabs.extend(rights.is_auditor().then_some(("audit", "Who changed it?")));
     html! {
         (breadcrumbs(context, super::keys::folder_of(key)))

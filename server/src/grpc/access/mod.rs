@@ -135,7 +135,7 @@ impl<'a> AccessService<'a> {
         call.run(async {
             let role = match &*wire.user {
                 "" => RequiredRole::Any,
-                name => RequiredRole::AdminOrUser(name),
+                name => RequiredRole::AuditorOrUser(name),
             };
             let queried = self.authorize_query(&call, wire.permission, role).await?;
             let auth = self.auth();
@@ -173,7 +173,7 @@ impl<'a> AccessService<'a> {
         let (call, wire) = Call::begin(self.connection, Rpc::WhoCan, request).await;
         call.run(async {
             let queried = self
-                .authorize_query(&call, wire.permission, RequiredRole::Admin)
+                .authorize_query(&call, wire.permission, RequiredRole::Any)
                 .await?;
             let auth = self.auth();
             let cost = full_scan_cost(&auth);
