@@ -99,7 +99,7 @@ pub use peer_certificates::expiry_notice;
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
-pub use serial::{IssuerAndSerial, normalize_serial};
+pub use serial::{IssuerAndSerial, decimal_serial, normalize_serial};
 pub use server::{ReloadOutcome, ServerTls, TlsLoadReport};
 pub use settings::{
     CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,

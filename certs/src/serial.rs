@@ -38,6 +38,24 @@ pub fn normalize_serial(text: &str) -> Option<String> {
     is_hex.then(|| without_leading_zeros(&digits))
 }
 
+/// The result of [`normalize_serial`] for a serial number in decimal, as cfssl and step print it.
+/// `None` if the text is not a decimal number.
+pub fn decimal_serial(text: &str) -> Option<String> {
+    // A serial number has up to 160 bits. The least significant byte comes first.
+    let mut bytes = Vec::<u8>::new();
+    for digit in text.chars() {
+        let mut carry = digit.to_digit(10)?;
+        for byte in &mut bytes {
+            carry += u32::from(*byte) * 10;
+            (*byte, carry) = (carry as u8, carry >> 8);
+        }
+        bytes.push(carry as u8);
+    }
+    normalize_serial(&String::from_iter(
+        bytes.iter().rev().map(|byte| format!("{byte:02x}")),
+    ))
+}
+
 fn without_leading_zeros(digits: &str) -> String {
     match digits.trim_start_matches('0') {
         "" => "0".to_owned(),
@@ -48,6 +66,15 @@ fn without_leading_zeros(digits: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_decimal_serial_of_any_length_is_converted_and_other_text_is_refused() {
+        let largest = decimal_serial("1461501637330902918203684832716283019655932542975");
+        assert_eq!(largest, Some("f".repeat(40)));
+        for (text, expected) in [("02800", Some("af0")), ("1a", None), ("", None)] {
+            assert_eq!(decimal_serial(text).as_deref(), expected, "{text}");
+        }
+    }
 
     #[test]
     fn a_serial_in_the_forms_of_openssl_is_normalized_and_other_text_is_refused() {

@@ -89,7 +89,8 @@ pub(crate) struct RevokeArgs {
     /// Also if it revokes the certificate of this command.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Also if the tenant does not know the CA or the user, as for an intermediate CA.
+    /// Also if the tenant does not know the CA or the user, as for an intermediate CA, or if
+    /// --serial seems to be decimal.
     #[arg(long)]
     pub(crate) allow_unknown: bool,
 }
@@ -99,7 +100,7 @@ pub(crate) struct RevokeArgs {
 pub(crate) struct RevocationArgs {
     /// The first certificate in this file: a client's, or an intermediate CA.
     pub(crate) file: Option<PathBuf>,
-    /// The client certificate with this serial number, of any CA.
+    /// The client certificate with this serial number in hexadecimal, of any CA.
     #[arg(long, value_name = "HEX")]
     pub(crate) serial: Option<String>,
     /// All certificates that were issued to this user so far.

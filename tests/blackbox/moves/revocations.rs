@@ -152,6 +152,52 @@ async fn a_revocation_that_would_lock_out_or_have_no_effect_needs_a_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_names_the_certificate_in_use_and_refuses_its_serial_in_decimal() {
+    holdfast_only!();
+    let (side, ca) = start(1, ClusterOptions::new()).await;
+    let leaked = root_of(&ca);
+    let [owner, thief] = [&root_of(&ca), &leaked].map(|issued| Client::new(&side, 0, issued));
+    thief.wait_accepted().await;
+    let hex = &leaked.serial_hex;
+    let decimal = format!("cert revoke --serial={}", to_decimal(hex));
+    assert_fails(&owner, &decimal, &format!("give --serial {hex}"));
+    assert!(run(&owner, "cert list-revoked").contains("has no revocations"));
+
+    for (serial, warning) in [
+        ("abc", "match no client certificate"),
+        ("255", "--serial ff"),
+    ] {
+        let output = owner
+            .ctl(&format!("cert revoke --serial={serial}"))
+            .output()
+            .unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && errors.contains(warning),
+            "{errors}"
+        );
+    }
+    let output = run(&owner, &format!("cert revoke --serial={hex}"));
+    let line = format!("Matches certificate {hex} of user \"root\"");
+    assert!(output.contains(&line), "{output}");
+    assert_fails(&thief, "get a", REVOKED);
+}
+
+fn to_decimal(hex: &str) -> String {
+    // The least significant digit comes first.
+    let mut digits = vec![0; 2 * hex.len()];
+    for hex_digit in hex.chars() {
+        let mut carry = hex_digit.to_digit(16).unwrap();
+        for digit in &mut digits {
+            carry += *digit * 16;
+            (*digit, carry) = (carry % 10, carry / 10);
+        }
+    }
+    let text: String = digits.iter().rev().map(u32::to_string).collect();
+    text.trim_start_matches('0').to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_entries_of_a_crl_outlast_a_rollback_and_a_crash_and_a_restore_warns() {
     holdfast_only!();
     let (mut side, ca) = start(1, ClusterOptions::new()).await;

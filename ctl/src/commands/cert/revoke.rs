@@ -1,11 +1,11 @@
 //! cert revoke, unrevoke and list-revoked
 
-use std::{path::Path, time::Duration};
+use std::{collections::HashSet, path::Path, time::Duration};
 
-use holdfast_certs::{CertificateSummary, normalize_serial, read_crl_entries};
+use holdfast_certs::{CertificateSummary, decimal_serial, normalize_serial, read_crl_entries};
 use holdfast_proto::admin::{
-    ListRevocationsRequest, Revocation, RevocationTarget, RevokeRequest, RevokeResponse,
-    UnrevokeRequest,
+    CertificateInUse, ListRevocationsRequest, Revocation, RevocationTarget, RevokeRequest,
+    RevokeResponse, TenantCertificatesRequest, UnrevokeRequest,
 };
 use holdfast_runtime::terminal::escape_controls;
 use serde_json::{Value, json};
@@ -120,11 +120,64 @@ async fn send_all(
     Ok(sum)
 }
 
+/// The certificates in use that have the serial number of a target, and a warning if a target
+/// matches none. The server accepts any number, because it knows only certificates that have
+/// connected. So a wrong number would otherwise look like a success.
+async fn match_serials(
+    context: &Context<'_>,
+    args: &RevokeArgs,
+    targets: &[RevocationTarget],
+) -> Result<(Vec<CertificateInUse>, Option<String>), Failure> {
+    let serials = targets.iter().map(|target| &*target.serial);
+    let mut serials: HashSet<_> = serials.filter(|serial| !serial.is_empty()).collect();
+    if serials.is_empty() {
+        return Ok((Vec::new(), None));
+    }
+    let request = &TenantCertificatesRequest {
+        user: None,
+        allow_partial: true,
+    };
+    let in_use = match context.client.tenant_certificates(request).await {
+        Ok(list) => list.certificates,
+        // A failure of this check must not keep a leaked certificate valid.
+        Err(error) => {
+            let error = Failure::from(error);
+            let warning = format!("cannot compare with the certificates in use: {error}");
+            return Ok((Vec::new(), Some(warning)));
+        }
+    };
+    let (matches, others): (Vec<_>, Vec<_>) =
+        (in_use.into_iter()).partition(|it| serials.contains(&*it.serial));
+    for certificate in &matches {
+        serials.remove(&*certificate.serial);
+    }
+    let warning = match (
+        serials.len(),
+        args.target.serial.as_deref().and_then(decimal_serial),
+    ) {
+        (0, _) => None,
+        (_, Some(hex)) if !args.allow_unknown && others.iter().any(|it| it.serial == hex) => {
+            return bad_arguments(format!(
+                "--serial must be hexadecimal, and this number matches a certificate in use only if it is read as decimal. Nothing was revoked: give --serial {hex}, or --allow-unknown if the number is hexadecimal"
+            ));
+        }
+        (_, Some(hex)) => Some(format!(
+            "no client certificate in use has this serial number. It was read as hexadecimal: if it is decimal, revoke --serial {hex}"
+        )),
+        (unknown, None) => Some(format!(
+            "{unknown} of {} serial numbers match no client certificate in use: compare with `cert list`",
+            targets.len()
+        )),
+    };
+    Ok((matches, warning))
+}
+
 pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(), Failure> {
     let (mut targets, tenant_uid) = targets(&args.target)?;
     if let (Some(time), [user]) = (&args.issued_before, &mut targets[..]) {
         user.issued_before_unix = unix_seconds(time)?;
     }
+    let (matches, warning) = match_serials(context, args, &targets).await?;
     let send = async |part: &[RevocationTarget]| {
         let request = &RevokeRequest {
             targets: part.to_vec(),
@@ -139,6 +192,18 @@ pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(
     let mut lines = vec![format!(
         "Revoked in tenant {tenant}: {changed} new, {known} already listed"
     )];
+    lines.extend(matches.iter().map(|it| {
+        let (serial, user) = (&it.serial, &it.user);
+        format!("Matches certificate {serial} of user {user:?}, which is in use")
+    }));
+    if let Some(warning) = warning {
+        output::write_stderr(format!("Warning: {}\n", output::printable(&warning)).as_bytes());
+    }
+    let matches = Vec::from_iter(
+        matches
+            .iter()
+            .map(|it| json!({"serial": it.serial, "user": it.user})),
+    );
     if args.target.all_of.is_some() && args.issued_before.is_none() {
         // The revocation covers this whole second, and the next command may issue the replacement.
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -150,7 +215,7 @@ pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(
     show(
         context,
         &lines,
-        &json!({"tenant": tenant, "changed": changed}),
+        &json!({"tenant": tenant, "changed": changed, "matches": matches}),
     )
 }
 
