@@ -266,6 +266,14 @@ impl Leader for MoveTask {
                     .audit
                     .record_move(tenant, "has moved to another cluster");
             }
+            Event::Receiving(source) => {
+                let what = format!("is being copied from cluster {source:x}");
+                cluster.audit.record_move(tenant, &what);
+            }
+            Event::Discarded => {
+                let what = "has not arrived: its copy was discarded";
+                cluster.audit.record_move(tenant, what);
+            }
             Event::Arrived(source) => {
                 tracing::info!(tenant = %name, source = format!("{source:x}"), "received a tenant");
                 cluster

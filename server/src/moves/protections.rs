@@ -57,6 +57,8 @@ pub(crate) fn protections(node: &Node, listener: Option<&ListenerTls>) -> Protec
             .unwrap_or_default(),
         tenant_domain: config.tenant_domain.clone().unwrap_or_default(),
         limits: limits(node),
+        // The target adds these to its response.
+        other_tenants: None,
     }
 }
 

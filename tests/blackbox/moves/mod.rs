@@ -39,4 +39,6 @@ mod restarted_copy;
 #[cfg(feature = "all")]
 mod revocations;
 pub(crate) mod side;
+#[cfg(feature = "all")]
+mod target;
 mod traffic;

@@ -74,6 +74,10 @@ pub enum Event<'a> {
     Aborted(&'a str),
     /// The source has learned that the target at these URLs has opened.
     Left(&'a [String]),
+    /// The target has created a copy for the data of the cluster with this id.
+    Receiving(u64),
+    /// The target has discarded a copy that it never opened.
+    Discarded,
     /// The target has opened a copy that came from the cluster with this id.
     Arrived(u64),
     /// The target has opened a copy from a backup: the id of the lost cluster, and the time of the

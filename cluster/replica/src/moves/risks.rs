@@ -3,11 +3,17 @@
 //! Encryption, audit, backups and trusted CAs are settings of a cluster, and do not move with a
 //! tenant. Each difference that would weaken the tenant's protection, or lock out its clients, is a
 //! [`Risk`]. The move waits until the administrator has accepted each risk with `--accept`.
+//! The target's other tenants can lock out clients, too, so they are compared as well.
 
 use crate::moves::error::{MoveError, refused};
 use holdfast_auth::AuthState;
-use holdfast_proto::fleet::{Offer, Protections};
-use holdfast_state::{Tenant, TenantLimit, TenantRecord};
+use holdfast_proto::fleet::{Offer, OtherTenants, Protections, SharedSubject};
+use holdfast_state::{Tenant, TenantLimit, TenantRecord, TenantUid, Tenants};
+use std::collections::BTreeMap;
+
+/// A member tries this many CAs of one subject for a certificate that does not name its CA's key.
+/// It equals `MAX_CANDIDATES` of `holdfast_certs::OwnedCas`.
+const CAS_OF_SUBJECT_MAX: u64 = 8;
 
 /// A kind of loss that an administrator must accept. The number of a variant is its bit in
 /// [`holdfast_state::Move::accepted_risks`]. Bit 0 is reserved, because stored moves may have it.
@@ -19,7 +25,7 @@ pub enum Risk {
     Audit,
     /// The target has no continuous backup, or does not sync its log.
     Backup,
-    /// The target does not allow the tenant's issuers.
+    /// The target does not allow the tenant's issuers, or refuses their tokens.
     SingleSignOn,
     /// The target judges client certificates or host names differently.
     Certificates,
@@ -128,6 +134,7 @@ impl Assessment {
             data_risks(source, target),
             client_risks(auth, record, source, target),
             limit_risks(record, source, target),
+            other_tenant_risks(auth, record, target),
         ]
         .concat();
         let mut sent = record.clone();
@@ -292,6 +299,64 @@ fn client_risks(
              may work again",
         ),
     ]));
+    risks
+}
+
+/// Describes all tenants except `own`, for [`other_tenant_risks`].
+pub(crate) fn other_tenants(tenants: &Tenants, own: TenantUid) -> OtherTenants {
+    let (mut others, mut subjects) = (OtherTenants::default(), BTreeMap::<_, u64>::new());
+    for (_, record) in tenants.registry().iter() {
+        if record.uid != own && record.uid != TenantUid::default() {
+            others.uids.push(record.uid.0.to_be_bytes().to_vec().into());
+            for ca in &record.client_cas {
+                *subjects.entry(ca.subject_sha256).or_default() += 1;
+            }
+        }
+    }
+    // A tenant has at most four CAs, so it cannot exceed the maximum with a rarer subject.
+    subjects.retain(|_, cas| *cas > CAS_OF_SUBJECT_MAX / 2);
+    others.ca_subjects = Vec::from_iter(subjects.into_iter().map(|(hash, cas)| SharedSubject {
+        sha256: hash.to_vec().into(),
+        cas,
+    }));
+    others
+}
+
+/// The clients that the target would refuse because of the tenants that it has already.
+fn other_tenant_risks(
+    auth: &AuthState,
+    record: &TenantRecord,
+    target: &Protections,
+) -> Vec<(Risk, String)> {
+    let Some(others) = &target.other_tenants else {
+        return Vec::new();
+    };
+    let mut risks = Vec::new();
+    for (name, issuer) in auth.issuers() {
+        let audience = issuer.audience.to_ascii_lowercase();
+        let mut uids = (others.uids.iter())
+            .filter_map(|uid| Some(TenantUid(u128::from_be_bytes(uid[..].try_into().ok()?))));
+        if uids.any(|uid| uid != record.uid && audience.contains(&uid.to_string())) {
+            let text = format!(
+                "the audience of issuer {name} contains the UID of a tenant of the target, which \
+                 therefore refuses its tokens"
+            );
+            risks.push((Risk::SingleSignOn, text));
+        }
+    }
+    let is_too_common = |shared: &SharedSubject| {
+        let cas = record.client_cas.iter();
+        let own = cas
+            .filter(|ca| ca.subject_sha256[..] == shared.sha256[..])
+            .count() as u64;
+        own > 0 && shared.cas.saturating_add(own) > CAS_OF_SUBJECT_MAX
+    };
+    risks.extend(present([(
+        others.ca_subjects.iter().any(is_too_common),
+        Risk::Certificates,
+        "too many CAs of the target's tenants have the subject of this tenant's CA, so it refuses \
+         certificates without an authority key identifier",
+    )]));
     risks
 }
 

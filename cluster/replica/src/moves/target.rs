@@ -5,10 +5,12 @@ use crate::moves::error::{MoveError, refused, unavailable};
 use crate::moves::leader::{Event, Leader, commit_step, find, serves};
 use crate::moves::level::check_request;
 use crate::moves::orders::check_quarantine;
-use crate::moves::risks::is_subset;
+use crate::moves::risks::{is_subset, other_tenants};
 use bytes::Bytes;
 use holdfast_proto::fleet::transfer_request::Step;
-use holdfast_proto::fleet::{BackupState, CopyState, Offer, TransferRequest, TransferResponse};
+use holdfast_proto::fleet::{
+    BackupState, CopyState, Offer, Protections, TransferRequest, TransferResponse,
+};
 use holdfast_state::{
     Command, CopyPath, ImportStep, MovePhase, MoveStep, Refusal, ServingState, Tenant,
     TenantRecord, TenantUid, Validator,
@@ -53,7 +55,10 @@ pub fn receive(
         level,
         cluster_id: leader.cluster_id(),
         hash: request.step.map_or(Ok(0), |step| call.run(step))?,
-        protections: request.wants_protections.then(|| leader.protections()),
+        protections: request.wants_protections.then(|| Protections {
+            other_tenants: Some(other_tenants(leader.tenants(), call.uid)),
+            ..leader.protections()
+        }),
         serves: Some(false),
         ..TransferResponse::default()
     };
@@ -82,6 +87,13 @@ pub fn receive(
         }
     }
     Ok(response)
+}
+
+fn source_cluster(record: &TenantRecord) -> u64 {
+    record
+        .last_move
+        .as_ref()
+        .map_or(0, |last| last.source_cluster)
 }
 
 fn unreadable() -> MoveError {
@@ -150,7 +162,12 @@ impl TransferCall<'_> {
                     .map_err(Refusal::from)?;
             }
             (Step::Offer(offer), None) if self.id != 0 => {
-                self.commit(MoveStep::Receive(self.accept(&offer)?))?;
+                let record = self.accept(&offer)?;
+                let source = source_cluster(&record);
+                self.commit(MoveStep::Receive(record))?;
+                if let Some((_, tenant)) = self.copy() {
+                    self.leader.notify(&tenant, Event::Receiving(source));
+                }
                 // Check again: the tenant's share of the cluster's leases is known only once its
                 // copy exists.
                 self.accept(&offer)?;
@@ -168,9 +185,15 @@ impl TransferCall<'_> {
                 return Ok(tenants.export(&tenant)?.hash_state()?);
             }
             (Step::Open(offer), Some((Complete, tenant))) => self.open(&offer, &tenant)?,
-            (Step::DiscardSeconds(seconds), Some(_)) => self.commit(MoveStep::Discard(
-                self.leader.unix_now() + u64::from(seconds),
-            ))?,
+            (Step::DiscardSeconds(seconds), Some((state, tenant))) => {
+                self.commit(MoveStep::Discard(
+                    self.leader.unix_now() + u64::from(seconds),
+                ))?;
+                // The source repeats this step to shorten the time for which the copy is kept.
+                if state != CopyState::Discarded {
+                    self.leader.notify(&tenant, Event::Discarded);
+                }
+            }
             _ => {}
         }
         Ok(0)
@@ -182,10 +205,7 @@ impl TransferCall<'_> {
         self.leader.tenants().export(tenant)?.validate()?;
 
         let record = self.accept(offer)?;
-        let source = record
-            .last_move
-            .as_ref()
-            .map_or(0, |last| last.source_cluster);
+        let source = source_cluster(&record);
         self.commit(MoveStep::Open(record))?;
         if let Some((CopyState::Open, _)) = self.copy() {
             let event = match offer.backup_time_ms {

@@ -71,7 +71,7 @@ impl PeerAudit {
         self.record(FORWARD, Some(tenant), user, None, &object, Outcome::Ok);
     }
 
-    /// Records the end of a move, for the platform and for the tenant.
+    /// Records a step of a move, for the platform and for the tenant.
     pub fn record_move(&self, tenant: &Tenant, description: &str) {
         self.record_for_platform_and_tenant(MOVE, tenant, description);
     }
