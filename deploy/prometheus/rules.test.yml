@@ -130,9 +130,11 @@ tests:
         values: '16000000x300'
       - series: 'holdfast_disk_low{job="holdfast", instance="n1"}'
         values: '0x300'
-      - series: 'etcd_mvcc_db_total_size_in_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_hash_mismatches_total{job="holdfast", instance="n1"}'
+        values: '0x300'
+      - series: 'holdfast_default_tenant_size_bytes{job="holdfast", instance="n1"}'
         values: '0+20000000x10 200000000x289'
-      - series: 'etcd_server_quota_backend_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_default_tenant_quota_bytes{job="holdfast", instance="n1"}'
         values: '2147483648x300'
       - series: 'etcd_debugging_server_alarms{job="holdfast", instance="n1"}'
         values: '_x300'
@@ -714,9 +716,9 @@ tests:
   - name: the data grows up to the quota
     interval: 1m
     input_series:
-      - series: 'etcd_mvcc_db_total_size_in_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_default_tenant_size_bytes{job="holdfast", instance="n1"}'
         values: '0+10000000x210'
-      - series: 'etcd_server_quota_backend_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_default_tenant_quota_bytes{job="holdfast", instance="n1"}'
         values: '2000000000x210'
     alert_rule_test:
       - {alertname: HoldfastQuotaNearlyUsed, eval_time: 100m, exp_alerts: []}
@@ -750,9 +752,9 @@ tests:
   - name: a single node without quota, TLS and peers raises none of their alerts
     interval: 1m
     input_series:
-      - series: 'etcd_mvcc_db_total_size_in_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_default_tenant_size_bytes{job="holdfast", instance="n1"}'
         values: '0+10000000x70'
-      - series: 'etcd_server_quota_backend_bytes{job="holdfast", instance="n1"}'
+      - series: 'holdfast_default_tenant_quota_bytes{job="holdfast", instance="n1"}'
         values: '0x70'
       - series: 'holdfast_certificate_not_after_seconds{job="holdfast", instance="n1"}'
         values: '0x70'
@@ -939,6 +941,25 @@ tests:
               summary: A client certificate of tenant acme needs renewal.
               description: The tenant's administrator finds it with "holdfastctl cert list".
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcertificateexpires
+
+  - name: a tenant is near a limit
+    interval: 1m
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="near_total_key_bytes", tenant="acme"}'
+        values: '1x10'
+      - series: 'holdfast_health_problems{job="holdfast", kind="near_quota"}'
+        values: '0x10'
+    alert_rule_test:
+      - alertname: HoldfastQuotaNearlyUsed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels:
+              {severity: warning, cause: tenant_limit, job: holdfast, tenant: acme, kind: near_total_key_bytes}
+            exp_annotations:
+              summary: The tenant acme of holdfast uses over 90 % of a limit.
+              description: >-
+                At the limit, it cannot add data. Run "holdfastctl status" to see the limit.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused
 
   - name: a tenant has used up its quota
     interval: 1m

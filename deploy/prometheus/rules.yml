@@ -380,11 +380,12 @@ groups:
             Its puts are refused, and smaller tenants follow. Enlarge the disks, or delete keys and
             compact.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdisknearlyfull
-      # These two are about the tenant `default`. A quota of 0 means that there is none.
+      # These two are about the tenant `default`, so they do not use etcd's gauges, which describe
+      # the fullest tenant. A quota of 0 means that there is none.
       - alert: HoldfastQuotaNearlyUsed
         expr: |
-          100 * etcd_mvcc_db_total_size_in_bytes{job="holdfast"}
-            / (etcd_server_quota_backend_bytes{job="holdfast"} > 0) > 95
+          100 * holdfast_default_tenant_size_bytes{job="holdfast"}
+            / (holdfast_default_tenant_quota_bytes{job="holdfast"} > 0) > 95
         for: 10m
         labels: {severity: critical, cause: usage}
         annotations:
@@ -396,10 +397,10 @@ groups:
       # Below half of the quota, the first load of a new cluster would look like steady growth.
       - alert: HoldfastQuotaNearlyUsed
         expr: |
-          predict_linear(etcd_mvcc_db_total_size_in_bytes{job="holdfast"}[4h], 4 * 3600)
-            > (etcd_server_quota_backend_bytes{job="holdfast"} > 0)
-          and etcd_mvcc_db_total_size_in_bytes{job="holdfast"}
-            > etcd_server_quota_backend_bytes{job="holdfast"} / 2
+          predict_linear(holdfast_default_tenant_size_bytes{job="holdfast"}[4h], 4 * 3600)
+            > (holdfast_default_tenant_quota_bytes{job="holdfast"} > 0)
+          and holdfast_default_tenant_size_bytes{job="holdfast"}
+            > holdfast_default_tenant_quota_bytes{job="holdfast"} / 2
         for: 10m
         labels: {severity: warning, cause: growth}
         annotations:
@@ -407,6 +408,16 @@ groups:
           description: >-
             At the quota, puts are refused. Compact the history, delete keys, or raise
             --quota-backend-bytes on all members.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused
+      - alert: HoldfastQuotaNearlyUsed
+        expr: max by (job, tenant, kind) (holdfast_health_problems{job="holdfast", kind=~"near_.+"}) > 0
+        for: 10m
+        labels: {severity: warning, cause: tenant_limit}
+        annotations:
+          summary: >-
+            The tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} uses over 90 % of a limit.
+          description: >-
+            At the limit, it cannot add data. Run "holdfastctl status" to see the limit.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused
       # Every member reports every alarm.
       - alert: HoldfastQuotaUsed

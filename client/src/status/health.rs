@@ -141,6 +141,7 @@ pub fn describe(problem: &HealthProblem) -> String {
 }
 
 /// What to do about a kind of problem, and the command for that.
+#[expect(clippy::too_many_lines, reason = "one arm for each kind")]
 fn advice_for(kind: &str) -> (&'static str, &'static str) {
     match kind {
         "damaged" => (
@@ -174,6 +175,18 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
         "no_space" | "near_quota" => (
             "Puts are refused at the quota. Tell the owner, or raise it:",
             "holdfastctl tenant update NAME --limit bytes=SIZE",
+        ),
+        "near_keys" => (
+            "New keys are refused at the limit. Delete keys, or have the platform raise it:",
+            "holdfastctl tenant update NAME --limit keys=NUMBER",
+        ),
+        "near_total_key_bytes" => (
+            "New keys are refused at the limit. Delete keys and compact, or have the platform raise it:",
+            "holdfastctl tenant update NAME --limit total-key-bytes=SIZE",
+        ),
+        "near_leases" => (
+            "New leases are refused at the limit. Revoke leases, or raise --max-leases or the tenant's limit:",
+            "holdfastctl tenant update NAME --limit leases=NUMBER",
         ),
         "disk_short" => (
             "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
@@ -261,9 +274,10 @@ fn report_warnings(sample: &Sample) -> Vec<Warning> {
         all.push(Warning {
             // Critical are problems of the user's own tenant, dangers to any tenant's data, and a
             // failing backup without an earlier one. A sick member or a quarantine is not, because
-            // other members serve.
+            // other members serve. Neither is a limit that is near.
             is_critical: (own.contains(&problem)
                 && !problem.kind.starts_with("member_")
+                && !problem.kind.starts_with("near_")
                 && !matches!(&*problem.kind, "held" | "quarantined"))
                 || matches!(&*problem.kind, "damaged" | "second_copy" | "no_good_copy")
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),

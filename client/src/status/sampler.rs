@@ -179,8 +179,10 @@ impl Sample {
 
     /// The quota of the user's own tenant. etcd has it in its status since 3.6.
     pub(crate) fn own_quota_bytes(&self) -> Option<f64> {
+        // Holdfast's gauge can describe another tenant.
+        let of_etcd = self.metrics().filter(|it| it.holdfast_version.is_none());
         (self.statuses().map(|status| status.db_size_quota as f64))
-            .chain(self.metrics().filter_map(|metrics| metrics.quota_bytes))
+            .chain(of_etcd.filter_map(|metrics| metrics.quota_bytes))
             .filter(|quota| *quota > 0.0)
             .reduce(f64::min)
     }

@@ -129,19 +129,14 @@ fn add_raft(sampler: &mut Sampler<Node>) {
 
 fn add_default_tenant(sampler: &mut Sampler<Node>) {
     sampler.gauge(
-        "etcd_server_quota_backend_bytes",
-        "Quota for the logical size of the data, in bytes; 0 without a quota.",
+        "holdfast_default_tenant_quota_bytes",
+        "Quota of the tenant default in bytes; 0 without a quota.",
         |node| node.state.default_tenant.quota_bytes().unwrap_or(0),
     );
     add_disk_space(sampler);
     sampler.gauge(
-        "etcd_mvcc_db_total_size_in_bytes",
-        "Logical size of the data in bytes, including old revisions.",
-        |node| node.state.default_tenant.size_bytes(),
-    );
-    sampler.gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Logical size of the data in bytes, without what compaction has marked for removal.",
+        "holdfast_default_tenant_size_bytes",
+        "Logical size of the tenant default in bytes, including old revisions.",
         |node| node.state.default_tenant.size_bytes(),
     );
     sampler.gauge(

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use problems::ProblemGauges;
 use request_durations::RequestDurations;
 use std::sync::Arc;
-use tenants::{ClientCaExpiry, OtherTenants, TenantGauges};
+use tenants::{ClientCaExpiry, OtherTenants, QuotaUse, TenantGauges};
 
 /// The registry of the process, and each group of metrics in it. Backups and traces register
 /// theirs when they start, because they exist only with a setting.
@@ -57,6 +57,8 @@ struct Samplers {
 pub(crate) struct VisibleTenants {
     /// The tenants that had a client; empty if the reader may not see them.
     pub(crate) tenants: Vec<TenantGauges>,
+    /// The tenant that has used the largest part of its quota.
+    pub(crate) fullest: QuotaUse,
     /// The client CAs of tenants that expire first.
     pub(crate) client_cas: Vec<ClientCaExpiry>,
     /// The problems of the health report.
@@ -114,6 +116,7 @@ impl Metrics {
         // tenants.
         let scrape = Registry::default();
         node.admission.accounts.gauges().export(&scrape);
+        visible.fullest.export(&scrape);
         tenants::export_expiries(&scrape, &visible.client_cas);
         problems::export(&scrape, &visible.problems);
         if !visible.tenants.is_empty() {

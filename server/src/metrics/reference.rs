@@ -23,6 +23,7 @@ pub(super) fn families() -> Vec<MetricDescription> {
         BackupMetrics::new(registry);
         TraceMetrics::new(registry);
         AccountGauges::default().export(registry);
+        tenants::QuotaUse::default().export(registry);
         tenants::export(registry, &[]);
         tenants::export_expiries(registry, &[]);
         problems::export(registry, &[]);

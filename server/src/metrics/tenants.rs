@@ -95,6 +95,52 @@ pub(crate) fn export(r: &Registry, tenants: &[TenantGauges]) {
     }
 }
 
+/// The size and the quota of one tenant, for etcd's gauges.
+///
+/// Alerts for etcd divide one gauge by the other. With sums over all tenants, they would stay
+/// silent while one tenant is full. So the gauges describe the [fullest](QuotaUse::fullest) tenant.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct QuotaUse {
+    pub(crate) size_bytes: u64,
+    pub(crate) quota_bytes: Option<u64>,
+}
+
+impl QuotaUse {
+    /// The one that has used the largest part of its quota. If none has a quota, the largest.
+    pub(crate) fn fullest(all: impl Iterator<Item = QuotaUse>) -> QuotaUse {
+        let order = |it: &QuotaUse| {
+            let millionths =
+                |quota: u64| u128::from(it.size_bytes) * 1_000_000 / u128::from(quota.max(1));
+            (it.quota_bytes.map(millionths), it.size_bytes)
+        };
+        all.max_by_key(order).unwrap_or_default()
+    }
+
+    /// Adds the gauges.
+    pub(crate) fn export(self, r: &Registry) {
+        for (name, help, bytes) in [
+            (
+                "etcd_server_quota_backend_bytes",
+                "Quota in bytes of the fullest tenant that the reader may see; 0 without a quota.",
+                self.quota_bytes.unwrap_or(0),
+            ),
+            (
+                "etcd_mvcc_db_total_size_in_bytes",
+                "Logical size in bytes, with old revisions, of the fullest tenant that the reader may see.",
+                self.size_bytes,
+            ),
+            (
+                "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "The same as etcd_mvcc_db_total_size_in_bytes, because compaction frees the space.",
+                self.size_bytes,
+            ),
+        ] {
+            r.gauge(name, help)
+                .set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+    }
+}
+
 /// When the first client CA of a tenant expires.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientCaExpiry {
@@ -145,27 +191,11 @@ pub(crate) struct OwnGauges {
 pub(crate) fn render_own(own: &OwnGauges) -> String {
     let r = Registry::default();
     let count = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let bytes = count(own.tenant.db_size_bytes);
     for (name, help, value) in [
         (
             "etcd_server_has_leader",
             "1 if this member knows a leader.",
             i64::from(own.has_leader),
-        ),
-        (
-            "etcd_server_quota_backend_bytes",
-            "Quota for the logical size of the data, in bytes; 0 without a quota.",
-            count(own.tenant.quota_bytes.unwrap_or(0)),
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_bytes",
-            "Logical size of the data in bytes, including old revisions.",
-            bytes,
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Logical size of the data in bytes, without what compaction has marked for removal.",
-            bytes,
         ),
         (
             "etcd_debugging_mvcc_keys_total",
@@ -190,6 +220,11 @@ pub(crate) fn render_own(own: &OwnGauges) -> String {
     ] {
         r.gauge(name, help).set(value);
     }
+    let quota_use = QuotaUse {
+        size_bytes: own.tenant.db_size_bytes,
+        quota_bytes: own.tenant.quota_bytes,
+    };
+    quota_use.export(&r);
     export(&r, std::slice::from_ref(&own.tenant));
     export_expiries(&r, own.client_ca.as_slice());
     problems::export(&r, std::slice::from_ref(&own.client_certificates));

@@ -13,7 +13,7 @@ use holdfast_peer::health::Verdict;
 use holdfast_proto::admin as pb;
 use holdfast_replica::moves::MoveProblem;
 use holdfast_runtime::metrics::Registry;
-use holdfast_state::{AlarmKind, CopyState, Serving, ServingState, Tenant};
+use holdfast_state::{AlarmKind, CopyState, Serving, ServingState, Tenant, TenantLimit};
 use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -128,6 +128,39 @@ fn disk_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     )
 }
 
+/// Whether over 90 % of a limit is used.
+fn is_near(used: u64, limit: Option<u64>) -> bool {
+    limit.is_some_and(|limit| u128::from(used) * 10 > u128::from(limit) * 9)
+}
+
+/// The tenants that are near a limit which their applications fill over time, and which raises no
+/// alarm.
+pub(crate) fn near_limits(node: &Node, candidates: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
+    let near = |kind, limit: TenantLimit, predicate: &dyn Fn(&Tenant) -> bool| {
+        let found = candidates.iter().filter(|tenant| predicate(tenant));
+        let summary = format!("Over 90 % of the limit {} is used", limit.name());
+        tenant_problem(kind, &summary, found.map(|tenant| tenant.name()).collect())
+    };
+    [
+        near("near_keys", TenantLimit::Keys, &|tenant| {
+            is_near(tenant.keys() as u64, tenant.limit(TenantLimit::Keys))
+        }),
+        near(
+            "near_total_key_bytes",
+            TenantLimit::TotalKeyBytes,
+            &|tenant| {
+                let limit = tenant.total_key_bytes_max(node.settings().total_key_bytes);
+                is_near(tenant.total_key_bytes(), limit)
+            },
+        ),
+        // The tenant's own limit, or its share of `--max-leases`.
+        near("near_leases", TenantLimit::Leases, &|tenant| {
+            let limit = tenant.leases_max(node.config.max_leases as u64);
+            is_near(tenant.leases.count() as u64, Some(limit))
+        }),
+    ]
+}
+
 /// The tenants with a client certificate that needs renewal, each with the first such expiry.
 fn overdue_expiries(node: &Node, candidates: &[Arc<Tenant>]) -> Vec<(u64, Arc<str>)> {
     let of_tenant = |tenant: &Arc<Tenant>| {
@@ -228,8 +261,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     drop(registry);
     let alarmed = |kind| names_where(&|tenant| tenant.alarms.has(kind));
     let nearly_full = names_where(&|tenant| {
-        let is_near = |quota| tenant.size_bytes() > quota / 10 * 9;
-        tenant.quota_bytes().is_some_and(is_near) && !tenant.alarms.has(AlarmKind::NoSpace)
+        is_near(tenant.size_bytes(), tenant.quota_bytes()) && !tenant.alarms.has(AlarmKind::NoSpace)
     });
     let mut all = vec![
         damaged,
@@ -272,6 +304,7 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             tenants_with(node, MoveProblem::LostOnTarget),
         ),
     ];
+    all.extend(near_limits(node, &tenants));
     all.extend(quarantines(node, None));
     all.extend(sickness(node));
     all.extend(transfers(&tenants));

@@ -1,7 +1,7 @@
 //! Connects the HTTP endpoints to the node.
 
 use super::pages::{Probe, RaftState, Versions};
-use crate::metrics::tenants::{OwnGauges, TenantGauges, render_own};
+use crate::metrics::tenants::{OwnGauges, QuotaUse, TenantGauges, render_own};
 use crate::metrics::{Metrics, VisibleTenants};
 use crate::security::client_ca_expiry::{self, NAMED_MAX};
 use futures::future::BoxFuture;
@@ -73,6 +73,25 @@ impl TenantProbe {
             client_ca: client_ca_expiry::of_tenant(node, self.tenant.id),
             client_certificates: super::health_report::own_gauges(node, &self.tenant),
         })
+    }
+
+    /// The fullest of the tenants that the client may see. Deleted ones take no puts anyway.
+    fn fullest_tenant(&self) -> QuotaUse {
+        let tenants = &self.probe.node.state.tenants;
+        let mut visible = vec![self.tenant.clone()];
+        if self.may_see_tenants {
+            visible = tenants.all();
+            let registry = tenants.registry();
+            visible.retain(|it| {
+                registry
+                    .get(it.id)
+                    .is_some_and(|record| !record.is_deleted())
+            });
+        }
+        QuotaUse::fullest(visible.iter().map(|tenant| QuotaUse {
+            size_bytes: tenant.size_bytes(),
+            quota_bytes: tenant.quota_bytes(),
+        }))
     }
 
     /// Reads the key `health`, as etcd does.
@@ -205,6 +224,7 @@ impl Probe for TenantProbe {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
+            fullest: self.fullest_tenant(),
             client_cas: client_ca_expiry::earliest(node, max_named),
             problems: crate::monitoring::health_report::gauges(node, self.may_see_tenants),
         };

@@ -22,6 +22,8 @@ mod compaction;
 #[cfg(feature = "all")]
 mod fair_shares;
 #[cfg(feature = "all")]
+mod full;
+#[cfg(feature = "all")]
 mod hostnames;
 #[cfg(feature = "all")]
 mod idle;

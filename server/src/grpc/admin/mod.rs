@@ -144,6 +144,12 @@ impl<'a> AdminService<'a> {
                     .into_iter()
                     .filter(|it| it.count > 0),
             );
+            // The platform's report has these for all tenants.
+            if may_monitor_tenant && !may_monitor_platform {
+                let own = std::slice::from_ref(&self.connection.tenant);
+                let near = health_report::near_limits(&node, own).into_iter();
+                problems.extend(near.filter(|it| it.count > 0));
+            }
             Ok(pb::HealthResponse {
                 member_id: node.identity.member,
                 process_id: *health_report::PROCESS_ID,
