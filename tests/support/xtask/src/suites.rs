@@ -169,6 +169,7 @@ pub(crate) const SUITES: &[Suite] = &[
             Script("tests/drills/packages"),
             Script("tests/drills/systemd"),
             Script("tests/drills/prometheus"),
+            Script("tests/drills/idle-clients"),
         ],
     },
     Suite {
