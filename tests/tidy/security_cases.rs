@@ -68,6 +68,8 @@ const CASES: &[&str] = &[
     "HTTP/2: continuation flood",
     "HTTP/2: HPACK bomb",
     "HTTP/2: memory that handlers keep",
+    "HTTP/2: long parts of a head",
+    "gRPC: a write that a proxy takes for a read",
     "HTTP/2: huge headers",
     "HTTP/2: zero windows",
     "HTTP/2: ping flood",

@@ -4,8 +4,12 @@
 //! could hold connections by sending slowly. But a client that polls at about that interval would
 //! then send its requests just when the server closes the connection. This timer counts the short
 //! limit from the first byte of a request.
+//!
+//! The timer is also the only code that hyper calls while a head is incomplete. So it charges such
+//! a head to the account, and expires at once if the account's share is used up.
 
 use crate::connection_memory::ConnectionMemory;
+use crate::gate::PartialHead;
 use hyper::rt::{Sleep, Timer};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -42,7 +46,9 @@ impl Timer for HeaderTimer {
             self.idle_timeout
         };
         Box::pin(HeaderDeadline {
-            received_when_idle: (!is_first).then(|| self.memory.received_bytes()),
+            received_at_start: self.memory.received_bytes(),
+            is_idle: !is_first,
+            partial_head: PartialHead::default(),
             memory: self.memory.clone(),
             header_timeout,
             sleep: Box::pin(tokio::time::sleep(wait)),
@@ -57,9 +63,11 @@ impl Timer for HeaderTimer {
 /// Expires after the idle time, or `header_timeout` after the first byte of a request.
 struct HeaderDeadline {
     memory: Arc<ConnectionMemory>,
-    /// The connection's count of received bytes when it became idle; `None` once a request has
-    /// begun.
-    received_when_idle: Option<u64>,
+    /// The connection's count of received bytes before the request.
+    received_at_start: u64,
+    /// Whether the idle time runs, because no request has begun.
+    is_idle: bool,
+    partial_head: PartialHead,
     header_timeout: Duration,
     sleep: Pin<Box<tokio::time::Sleep>>,
 }
@@ -70,12 +78,11 @@ impl Future for HeaderDeadline {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
         // hyper polls this whenever it has read a part of the headers.
-        let received = this.memory.received_bytes();
-        if this
-            .received_when_idle
-            .take_if(|idle| *idle != received)
-            .is_some()
-        {
+        let received = (this.memory.received_bytes() - this.received_at_start) as usize;
+        if this.partial_head.count(&this.memory, received).is_err() {
+            return Poll::Ready(());
+        }
+        if received > 0 && std::mem::take(&mut this.is_idle) {
             let deadline = Instant::now() + this.header_timeout;
             this.sleep.as_mut().reset(deadline.into());
         }

@@ -5,6 +5,7 @@ use holdfast_config::Allowed;
 use http::header::HOST;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Uri};
+use std::time::Duration;
 
 /// Whether every host named by a request is allowed.
 pub fn host_permitted(parts: &Parts, allowed: &Allowed) -> bool {
@@ -72,9 +73,47 @@ pub fn is_api_version(text: &[u8]) -> bool {
             .all(|part| !part.is_empty() && part.iter().all(u8::is_ascii_digit))
 }
 
+/// The error for a value that [`parse_timeout`] refuses.
+pub const INVALID_TIMEOUT: &str =
+    "invalid grpc-timeout: expected at most 8 digits and one of H, M, S, m, u, n";
+
+/// The value of the header `grpc-timeout`: at most eight digits and a unit.
+pub fn parse_timeout(text: &[u8]) -> Option<Duration> {
+    let (unit, digits) = text.split_last()?;
+    if !(1..=8).contains(&digits.len()) {
+        return None;
+    }
+    let add = |count: u64, digit: &u8| {
+        let digit = char::from(*digit).to_digit(10)?;
+        Some(10 * count + u64::from(digit))
+    };
+    let count = digits.iter().try_fold(0, add)?;
+    match unit {
+        b'H' => Some(Duration::from_secs(3600 * count)),
+        b'M' => Some(Duration::from_secs(60 * count)),
+        b'S' => Some(Duration::from_secs(count)),
+        b'm' => Some(Duration::from_millis(count)),
+        b'u' => Some(Duration::from_micros(count)),
+        b'n' => Some(Duration::from_nanos(count)),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timeout_has_up_to_eight_digits_and_a_unit() {
+        for text in ["1H", "60M", "3600S", "03600000m"] {
+            let timeout = parse_timeout(text.as_bytes());
+            assert_eq!(timeout, Some(Duration::from_secs(3600)), "{text}");
+        }
+        assert_eq!(parse_timeout(b"7u"), parse_timeout(b"7000n"));
+        for text in ["", "S", "1", "1s", "+1S", "-1S", "1.5S", "123456789n"] {
+            assert_eq!(parse_timeout(text.as_bytes()), None, "{text}");
+        }
+    }
 
     #[test]
     fn a_port_and_brackets_are_not_part_of_a_host() {

@@ -12,6 +12,7 @@
 
 pub mod connection_memory;
 pub mod framing;
+pub mod gate;
 pub mod hang_up;
 pub mod header_timer;
 pub mod headers;

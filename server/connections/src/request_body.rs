@@ -76,6 +76,10 @@ fn wrong_input() -> Status {
     Status::internal("etcdserver: the RPC takes another kind of input")
 }
 
+/// An error repeats this much of an unknown compression's name. It may wait with its call, and is
+/// sent in a header, to which flow control does not apply.
+const SHOWN_ENCODING_BYTES: usize = 64;
+
 /// Whether a request's messages may be compressed.
 ///
 /// # Errors
@@ -88,7 +92,7 @@ fn is_gzip(metadata: &MetadataMap) -> Result<bool, Status> {
         Some(other) => {
             let mut status = Status::unimplemented(format!(
                 "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
-                other.escape_ascii()
+                other[..other.len().min(SHOWN_ENCODING_BYTES)].escape_ascii()
             ));
             let accepted = tonic::metadata::MetadataValue::from_static("gzip,identity");
             let metadata = status.metadata_mut();

@@ -18,7 +18,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use holdfast_api::json::{Route, error_body, error_line, http_status};
 use holdfast_config::Profile;
-use holdfast_connections::connection_memory::CountedRequest;
+use holdfast_connections::connection_memory::{CountedRequest, header_bytes};
+use holdfast_connections::gate::deadline_exceeded;
+use holdfast_connections::headers::{INVALID_TIMEOUT, parse_timeout};
 use holdfast_connections::request_body::{CallInput, CountedBody, RequestBody};
 use holdfast_connections::response_body::ResponseBody;
 use holdfast_proto::{DENIED_HEADER, FIELD_HEADER, Rpc};
@@ -27,7 +29,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
 use responses::JsonResponses;
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
@@ -133,18 +134,10 @@ pub(crate) async fn respond(
     if let Some(refusal) = refuse_certificate(connection, parts, &metadata) {
         return page(refusal);
     }
-    let gateway_call = GatewayCall {
-        request_memory: Arc::new(CountedRequest::new(connection.memory.clone())),
-        connection: connection.clone(),
-        rpc,
-        route,
-        metadata,
-    };
-    let admitted = gateway_call.request_memory.count_headers(&parts.headers);
-    let admitted = admitted.and_then(|()| dispatch::admit(connection, rpc, &gateway_call.metadata));
-    let response = match admitted.and_then(|()| deadline(&parts.headers)) {
-        Ok(_) if is_upgrade => websocket::accept(gateway_call, parts, upgraded).map(page),
-        Ok(deadline) => gateway_call.respond(body, parts.version, deadline).await,
+    let admitted = GatewayCall::admit(connection, rpc, route, metadata);
+    let response = match admitted.and_then(|call| Ok((call, deadline(&parts.headers)?))) {
+        Ok((call, _)) if is_upgrade => websocket::accept(call, parts, upgraded).map(page),
+        Ok((call, deadline)) => call.respond(body, parts.version, deadline).await,
         Err(status) => Err(status),
     };
     response.unwrap_or_else(|status| page(error_response(&status, error_body(&status))))
@@ -208,6 +201,24 @@ fn refuse_certificate(
 }
 
 impl GatewayCall {
+    /// The call has a charge of its own, because it may outlive the head of its request.
+    fn admit(
+        connection: &Arc<Connection>,
+        rpc: Rpc,
+        route: &'static Route,
+        metadata: HeaderMap,
+    ) -> Result<GatewayCall, Status> {
+        let request_memory = CountedRequest::for_call(&connection.memory, header_bytes(&metadata))?;
+        dispatch::admit(connection, rpc, &metadata)?;
+        Ok(GatewayCall {
+            connection: connection.clone(),
+            rpc,
+            route,
+            metadata,
+            request_memory: Arc::new(request_memory),
+        })
+    }
+
     async fn respond(
         self,
         body: RequestBody,
@@ -229,7 +240,7 @@ impl GatewayCall {
         let mut responses = match deadline {
             Some(deadline) => Box::pin(tokio::time::timeout_at(deadline, responses))
                 .await
-                .map_err(|_| responses::deadline_exceeded())??
+                .map_err(|_| deadline_exceeded())??
                 .with_deadline(deadline),
             None => responses.await?,
         };
@@ -277,27 +288,13 @@ impl GatewayCall {
     }
 }
 
-/// The deadline in `Grpc-Timeout`: at most eight digits and a unit.
+/// The deadline in `Grpc-Timeout`.
 fn deadline(headers: &HeaderMap) -> Result<Option<tokio::time::Instant>, Status> {
     let Some(value) = headers.get(GRPC_TIMEOUT) else {
         return Ok(None);
     };
-    let timeout = || {
-        let (unit, digits) = value.as_bytes().split_last()?;
-        let count: u32 = std::str::from_utf8(digits).ok()?.parse().ok()?;
-        let unit = match unit {
-            b'H' => Duration::from_secs(3600),
-            b'M' => Duration::from_secs(60),
-            b'S' => Duration::from_secs(1),
-            b'm' => Duration::from_millis(1),
-            b'u' => Duration::from_micros(1),
-            b'n' => Duration::from_nanos(1),
-            _ => return None,
-        };
-        (digits.len() <= 8).then(|| unit * count)
-    };
-    let invalid = "invalid grpc-timeout: expected at most 8 digits and one of H, M, S, m, u, n";
-    let timeout = timeout().ok_or_else(|| Status::invalid_argument(invalid))?;
+    let timeout = parse_timeout(value.as_bytes());
+    let timeout = timeout.ok_or_else(|| Status::invalid_argument(INVALID_TIMEOUT))?;
     // As in etcd, zero means no deadline.
     Ok(tokio::time::Instant::now()
         .checked_add(timeout)

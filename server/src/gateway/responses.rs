@@ -7,6 +7,7 @@ use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use holdfast_api::json::{Encoder, Route, error_line};
+use holdfast_connections::gate::deadline_exceeded;
 use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_connections::response_body::{ResponseBody, counted_translation};
 use holdfast_runtime::shares::Resource;
@@ -27,10 +28,6 @@ const PART_BYTES: usize = 16 << 10;
 const STEP_TEXT_BYTES: usize = 8 * STEP_BYTES;
 /// What precedes each message of a stream.
 const RESULT_PREFIX: &str = "{\"result\":";
-
-pub(super) fn deadline_exceeded() -> Status {
-    Status::deadline_exceeded("context deadline exceeded")
-}
 
 /// A message, or a part of one.
 pub(super) struct JsonPart {

@@ -21,8 +21,9 @@ use crate::calls::stream::ResponseStream;
 use bytes::Bytes;
 use futures::StreamExt;
 use holdfast_connections::connection_memory::{CountedRequest, ResponseSize};
+use holdfast_connections::gate::GrpcCall;
 use holdfast_connections::request_body::{
-    CallInput, CountedBody, RequestBody, decode_counted, read_stream, read_unary,
+    CallInput, CountedBody, decode_counted, read_stream, read_unary,
 };
 use holdfast_connections::response_body::{
     PendingResponse, ResponseBody, message_stream, message_stream_in_parts,
@@ -114,15 +115,13 @@ pub(crate) fn admit(
 pub(crate) fn serve_grpc(
     connection: &Arc<Connection>,
     rpc: Rpc,
-    headers: http::HeaderMap,
-    body: RequestBody,
+    call: GrpcCall<'_>,
 ) -> Result<PendingResponse, Status> {
-    admit(connection, rpc, &headers)?;
-    let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
-    request_memory.count_headers(&headers)?;
+    admit(connection, rpc, &call.metadata)?;
+    let request_memory = Arc::new(call.request_memory);
     let is_stream = rpc.kind() == RpcKind::BidiStream;
-    let body = CountedBody::new(body, request_memory.clone(), is_stream);
-    let metadata = MetadataMap::from_headers(headers);
+    let body = CountedBody::new(call.body, request_memory.clone(), is_stream);
+    let metadata = MetadataMap::from_headers(call.metadata);
     let request = Request::from_parts(metadata, Extensions::new(), body);
     Ok(serve(
         connection,

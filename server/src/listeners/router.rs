@@ -1,5 +1,5 @@
-//! Routes the requests of a connection: gRPC, JSON and v2 to the services, and all others to the
-//! *pages*, such as `/health` and `/metrics`.
+//! Routes the requests that have passed the [`gate`]: gRPC, JSON and v2 to the services, and all
+//! others to the *pages*, such as `/health` and `/metrics`.
 
 use crate::calls::call::policy_of;
 use crate::calls::connection::Connection;
@@ -14,7 +14,7 @@ use futures::future::Map;
 use holdfast_auth::{HttpPolicy, http_policy};
 use holdfast_config::Profile;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, ResponseSize};
-use holdfast_connections::http2::{self, RequestHead};
+use holdfast_connections::gate::{self, GrpcCall};
 use holdfast_connections::listen::ListenerPurpose;
 use holdfast_connections::request_body::RequestBody;
 use holdfast_connections::response_body::{PendingResponse, ResponseBody};
@@ -53,126 +53,60 @@ impl hyper::service::Service<http::Request<Incoming>> for Router {
     type Future = Map<PendingResponse, fn(Self::Response) -> HyperResult>;
 
     fn call(&self, request: http::Request<Incoming>) -> Self::Future {
-        let response = self.route(request.map(RequestBody::Http1));
+        let response = gate::admit_http1(self, &self.connection.memory, request);
         response.map(|response| Ok(ResponseBody::with_content_type(response)))
     }
 }
 
-impl http2::Service for Router {
-    fn call(&self, head: &RequestHead, body: RequestBody) -> PendingResponse {
-        // The fast path for gRPC calls, which need no URI and few of the headers.
-        if self.apis.grpc
-            && http2::is_grpc(head)
-            && let Some(rpc) = str::from_utf8(head.path()).ok().and_then(Rpc::from_path)
-        {
-            let metadata = http2::to_metadata(head);
-            let authority = || http2::to_authority(head);
-            if self.connection.is_misdirected(authority, &metadata) {
-                return self.refuse_misdirected(true);
-            }
-            return self.call_rpc(rpc, metadata, body);
+impl gate::Service for Router {
+    fn call_grpc(&self, call: GrpcCall<'_>) -> PendingResponse {
+        let (connection, memory) = (&self.connection, &self.connection.memory);
+        if connection.is_misdirected(|| call.authority(), &call.metadata) {
+            return gate::refuse_call(memory, tonic::Status::invalid_argument(MISDIRECTED));
         }
-        match http2::to_request(head, body) {
-            Some(request) => self.route(request),
-            None => self.refuse(http::StatusCode::BAD_REQUEST),
+        if !self.apis.grpc {
+            return gate::refuse(memory, http::StatusCode::NOT_FOUND);
         }
+        let rpc = str::from_utf8(call.path()).ok().and_then(Rpc::from_path);
+        let Some(rpc) = rpc.filter(|rpc| policy_of(*rpc).is_some()) else {
+            let path = String::from_utf8_lossy(call.path());
+            return gate::refuse_call(memory, unimplemented(&path));
+        };
+        if browsers::is_page_with_certificate(connection, &call.metadata) {
+            return gate::refuse(memory, http::StatusCode::FORBIDDEN);
+        }
+        dispatch::serve_grpc(connection, rpc, call)
+            .unwrap_or_else(|status| gate::refuse_call(memory, status))
+    }
+
+    fn call_http(
+        &self,
+        request: http::Request<RequestBody>,
+        head_memory: CountedRequest,
+    ) -> PendingResponse {
+        let authority = || request.uri().authority().cloned();
+        let path = request.uri().path();
+        let response = if self.connection.is_misdirected(authority, request.headers()) {
+            let page = pages::plain_text(http::StatusCode::MISDIRECTED_REQUEST, MISDIRECTED);
+            let page = page.map(|page| ResponseBody::page(self.memory(), page));
+            Box::pin(std::future::ready(page))
+        } else if self.has_gateway() && gateway::serves(path) {
+            self.serve_gateway(request)
+        } else if self.has_v2() && holdfast_api::v2::serves(path) {
+            // A wait keeps parts of the head after its response has begun.
+            return self.serve_v2(request, head_memory);
+        } else if self.apis.http {
+            self.serve_page(request)
+        } else {
+            gate::refuse(&self.connection.memory, http::StatusCode::NOT_FOUND)
+        };
+        Box::pin(response.inspect(move |_| drop(head_memory)))
     }
 }
 
 impl Router {
-    fn route(&self, request: http::Request<RequestBody>) -> PendingResponse {
-        let is_grpc = request
-            .headers()
-            .get(http::header::CONTENT_TYPE)
-            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        let authority = || request.uri().authority().cloned();
-        if self.connection.is_misdirected(authority, request.headers()) {
-            self.refuse_misdirected(is_grpc && request.version() == http::Version::HTTP_2)
-        } else if is_grpc && request.version() != http::Version::HTTP_2 {
-            // gRPC requires HTTP/2. An HTTP/1.1 request may come from a web page in a browser, and
-            // gRPC requests are not checked for Host and Origin.
-            self.refuse(http::StatusCode::HTTP_VERSION_NOT_SUPPORTED)
-        } else if is_grpc && self.apis.grpc {
-            self.serve_grpc(request)
-        } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
-            self.with_counted_head(request, Router::serve_gateway)
-        } else if !is_grpc && self.has_v2() && holdfast_api::v2::serves(request.uri().path()) {
-            self.serve_v2(request)
-        } else if self.apis.http && !is_grpc {
-            self.with_counted_head(request, Router::serve_page)
-        } else {
-            self.refuse(http::StatusCode::NOT_FOUND)
-        }
-    }
-
-    /// Counts the head of a request until it has a response. With HPACK, a few bytes of the client
-    /// can be 32 KiB of headers.
-    fn with_counted_head(
-        &self,
-        request: http::Request<RequestBody>,
-        handle: fn(&Router, http::Request<RequestBody>) -> PendingResponse,
-    ) -> PendingResponse {
-        let head = CountedRequest::new(self.memory());
-        let uri = request.uri();
-        let uri_bytes = uri
-            .path_and_query()
-            .map_or(0, |target| target.as_str().len())
-            + uri.authority().map_or(0, |host| host.as_str().len());
-        match head
-            .count_headers(request.headers())
-            .and_then(|()| head.add(uri_bytes))
-        {
-            Ok(()) => Box::pin(handle(self, request).inspect(move |_| drop(head))),
-            Err(_) => self.refuse(http::StatusCode::TOO_MANY_REQUESTS),
-        }
-    }
-
     fn memory(&self) -> Arc<ConnectionMemory> {
         self.connection.memory.clone()
-    }
-
-    /// A response with a status and an empty body.
-    fn refuse(&self, status: http::StatusCode) -> PendingResponse {
-        let mut response = http::Response::new(ResponseBody::page(self.memory(), Bytes::new()));
-        *response.status_mut() = status;
-        Box::pin(std::future::ready(response))
-    }
-
-    fn refuse_call(&self, status: tonic::Status) -> PendingResponse {
-        let refusal = ResponseBody::refusal(self.memory(), status);
-        Box::pin(std::future::ready(refusal))
-    }
-
-    /// Refuses a request for the host name of another tenant. Its client or a proxy uses the
-    /// connection for several host names, and would read or write the wrong tenant's keys.
-    fn refuse_misdirected(&self, is_grpc: bool) -> PendingResponse {
-        if is_grpc {
-            return self.refuse_call(tonic::Status::invalid_argument(MISDIRECTED));
-        }
-        let page = pages::plain_text(http::StatusCode::MISDIRECTED_REQUEST, MISDIRECTED);
-        let page = page.map(|page| ResponseBody::page(self.memory(), page));
-        Box::pin(std::future::ready(page))
-    }
-
-    fn serve_grpc(&self, request: http::Request<RequestBody>) -> PendingResponse {
-        let (parts, body) = request.into_parts();
-        match Rpc::from_path(parts.uri.path()) {
-            Some(rpc) => self.call_rpc(rpc, parts.headers, body),
-            None => self.refuse_call(unimplemented(parts.uri.path())),
-        }
-    }
-
-    fn call_rpc(&self, rpc: Rpc, headers: http::HeaderMap, body: RequestBody) -> PendingResponse {
-        if policy_of(rpc).is_none() {
-            return self.refuse_call(unimplemented(rpc.path()));
-        }
-        if browsers::is_page_with_certificate(&self.connection, &headers) {
-            return self.refuse(http::StatusCode::FORBIDDEN);
-        }
-        match dispatch::serve_grpc(&self.connection, rpc, headers, body) {
-            Ok(response) => response,
-            Err(status) => self.refuse_call(status),
-        }
     }
 
     fn serves_http_clients(&self) -> bool {
@@ -200,7 +134,11 @@ impl Router {
         })
     }
 
-    fn serve_v2(&self, request: http::Request<RequestBody>) -> PendingResponse {
+    fn serve_v2(
+        &self,
+        request: http::Request<RequestBody>,
+        head_memory: CountedRequest,
+    ) -> PendingResponse {
         let (connection, is_plaintext) = (self.connection.clone(), self.is_plaintext);
         let login = self.v2_login.clone();
         Box::pin(async move {
@@ -208,7 +146,7 @@ impl Router {
             let prefix = node.config.v2_prefix.as_deref().unwrap_or_default();
             let response = match refuse_web_page(&connection, &parts, is_plaintext) {
                 Some(refusal) => refusal,
-                None => v2::respond(&connection, &login, prefix, &parts, body).await,
+                None => v2::respond(&connection, &login, prefix, &parts, body, head_memory).await,
             };
             pages::with_cors(response, &parts, &node.settings().cors)
         })
@@ -319,7 +257,9 @@ fn with_openapi_link<B>(mut response: http::Response<B>) -> http::Response<B> {
     response
 }
 
-/// The response to requests for the host name of another tenant than the connection's.
+/// The response to requests for the host name of another tenant than the connection's. The client
+/// or a proxy uses the connection for several host names, and would read or write the wrong
+/// tenant's keys.
 const MISDIRECTED: &str =
     "etcdserver: the request's host name belongs to another tenant than its connection";
 

@@ -27,20 +27,21 @@ use tonic::Status;
 const FORM_BYTES_PER_BYTE: usize = 3;
 
 /// Responds to a request whose path the v2 API serves. The caller has done the checks of
-/// [`browsers::refuse`].
+/// [`browsers::refuse`]. `request_memory` counts the head.
 pub(crate) async fn respond(
     connection: &Arc<Connection>,
     last_login: &LastLogin,
     prefix: &str,
     parts: &Parts,
     body: RequestBody,
+    request_memory: CountedRequest,
 ) -> Response<ResponseBody> {
     let memory = connection.memory.clone();
     let has_login = parts.headers.contains_key(AUTHORIZATION);
     if let Some(refusal) = browsers::refuse_certificate(connection, parts, has_login) {
         return refusal.map(|page| ResponseBody::page(memory, page));
     }
-    let response = translate(connection, last_login, prefix, parts, body).await;
+    let response = translate(connection, last_login, prefix, parts, body, request_memory).await;
     let response = response.unwrap_or_else(holdfast_api::v2::refusal);
     let (head, body) = response.into_parts();
     let lines = match body {
@@ -82,15 +83,9 @@ async fn translate(
     prefix: &str,
     parts: &Parts,
     body: RequestBody,
+    request_memory: CountedRequest,
 ) -> Result<holdfast_api::v2::Response, Status> {
-    let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
-    request_memory.count_headers(&parts.headers)?;
-    request_memory.add(
-        parts
-            .uri
-            .path_and_query()
-            .map_or(0, |target| target.as_str().len()),
-    )?;
+    let request_memory = Arc::new(request_memory);
     let bytes_max = connection
         .node()
         .config
@@ -101,8 +96,8 @@ async fn translate(
         bytes_max,
     )
     .await?;
-    // The decoded fields are two more copies.
-    request_memory.add(2 * form.len())?;
+    // The decoded fields, of the body and of the query, are two more copies.
+    request_memory.add(2 * (form.len() + parts.uri.query().map_or(0, str::len)))?;
     let mut handlers = GrpcHandlers::new(connection.clone(), request_memory);
     if let Some(authorization) = parts.headers.get(AUTHORIZATION) {
         login::authorize(&mut handlers, last_login, authorization).await?;

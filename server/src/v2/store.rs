@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
 use holdfast_api::grpc::status;
 use holdfast_api::v2::{Store, WatchStream};
-use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, header_bytes};
 use holdfast_connections::request_body::CallInput;
 use holdfast_connections::response_body::ResponseBody;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
@@ -57,9 +57,8 @@ impl GrpcHandlers {
         if length > dispatch::message_bytes_max(connection, rpc) {
             return Err(status::too_large());
         }
-        let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
-        request_memory.count_headers(&self.metadata)?;
-        request_memory.add(length)?;
+        let bytes = header_bytes(&self.metadata) + length;
+        let request_memory = Arc::new(CountedRequest::for_call(&connection.memory, bytes)?);
         let message = Bytes::from(request.encode_to_vec());
         drop(request);
         let metadata = MetadataMap::from_headers(self.metadata.clone());

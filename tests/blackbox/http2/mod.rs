@@ -9,6 +9,8 @@ mod gzip;
 #[cfg(feature = "all")]
 mod h2spec;
 #[cfg(feature = "all")]
+mod heads;
+#[cfg(feature = "all")]
 mod lifetime;
 #[cfg(feature = "all")]
 mod memory;

@@ -44,8 +44,9 @@ const MANY_ROWS_PERMITS: u32 = 4;
 const READ_PERMITS: usize = 8;
 /// Memory of a call besides its headers: its stream, its task and their table entries.
 const CALL_BYTES: usize = 4 << 10;
-/// Memory of a header besides its name and its value.
-const HEADER_BYTES: usize = 80;
+/// Memory of a header besides its name and its value. An entry of a `HeaderMap` has about 110
+/// bytes, and the map may have room for twice as many entries as it holds.
+pub(crate) const HEADER_BYTES: usize = 256;
 
 /// How often each connection is checked for a client that stopped reading.
 pub const READ_PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -486,8 +487,9 @@ pub fn retry_after(wait: Duration, reason: impl Display) -> Status {
     status
 }
 
-/// The memory of a request's headers.
-pub(crate) fn header_bytes(headers: &http::HeaderMap) -> usize {
+/// The memory of a request's headers. A name or value that the client sent once counts for each
+/// header that refers to it in HPACK's table.
+pub fn header_bytes(headers: &http::HeaderMap) -> usize {
     let each = headers.iter();
     each.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len())
         .sum()
@@ -506,6 +508,19 @@ impl CountedRequest {
             memory,
             bytes: AtomicUsize::new(0),
         }
+    }
+
+    /// Counts a new call that keeps `head_bytes` of its head.
+    ///
+    /// # Errors
+    /// Those of [`Self::add`].
+    pub fn for_call(
+        memory: &Arc<ConnectionMemory>,
+        head_bytes: usize,
+    ) -> Result<CountedRequest, Status> {
+        let request = CountedRequest::new(memory.clone());
+        request.add(CALL_BYTES + head_bytes)?;
+        Ok(request)
     }
 
     pub(crate) fn unread(&self) -> &Arc<UnreadBytes> {
@@ -546,19 +561,10 @@ impl CountedRequest {
         })
     }
 
-    /// Counts the headers of a new call. A name or value that the client sent once counts for each
-    /// header that refers to it in HPACK's table.
-    ///
-    /// # Errors
-    /// The connection exceeds its limit, or its account its share.
-    pub fn count_headers(&self, headers: &http::HeaderMap) -> Result<(), Status> {
-        self.add(CALL_BYTES + header_bytes(headers))
-    }
-
     /// Counts more bytes.
     ///
     /// # Errors
-    /// Those of [`Self::count_headers`].
+    /// The connection exceeds its limit, or its account its share.
     pub fn add(&self, bytes: usize) -> Result<(), Status> {
         let mut charges = self.memory.charges.lock();
         let total = charges.request_bytes + bytes;

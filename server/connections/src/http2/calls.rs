@@ -4,13 +4,16 @@
 //! runs its handler, which reads the body through a [`StreamBody`]. The client's flow control
 //! window reopens only as the handler reads.
 
+use super::heads::response_block;
+use crate::gate::deadline_exceeded;
 use async_task::Task;
 use bytes::Bytes;
-use holdfast_http2::{Connection, Limits, StreamKey};
+use holdfast_http2::{Connection, ConnectionError, ErrorCode, Limits, StreamKey};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tonic::Status;
 
 /// A larger table of calls is freed when the connection has no stream.
@@ -19,6 +22,10 @@ const KEPT_CALLS_MAX: usize = 256;
 /// Handlers get a body in chunks of at most this size. They keep a chunk until they have read its
 /// last message, and only messages are counted.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
+
+/// The least time between two searches for expired calls, each of which visits all calls of the
+/// connection. So a call ends up to this much after its deadline.
+const EXPIRY_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// All tasks of a connection run on one worker thread, so this lock is never contended.
 pub(super) type SharedCalls = Arc<Mutex<OpenCalls>>;
@@ -30,6 +37,9 @@ pub(super) struct OpenCalls {
     calls: Vec<Option<Call>>,
     /// Wakes the connection's task to write output; `None` if it was woken already.
     connection_waker: Option<Waker>,
+    /// When to search for expired calls. Go clients send a timeout with nearly every call, and few
+    /// expire. So a call has no timer of its own, and its end does not change this time.
+    next_expiry: Option<Duration>,
 }
 
 /// One request without a complete response.
@@ -40,6 +50,8 @@ struct Call {
     /// The part of the body that the handler has not read; `None` if it has dropped the body.
     received: Option<ReceivedBody>,
     is_complete: bool,
+    /// When its `grpc-timeout` expires. All times count from the start of the connection.
+    deadline: Option<Duration>,
     /// Wakes the handler when more of the body arrives.
     read_waker: Option<Waker>,
     /// Wakes the handler when its stream can take another chunk of the response.
@@ -86,6 +98,7 @@ impl OpenCalls {
             connection: Connection::new(limits),
             calls: Vec::new(),
             connection_waker: None,
+            next_expiry: None,
         }))
     }
 
@@ -106,6 +119,7 @@ impl OpenCalls {
             task: None,
             received: Some(ReceivedBody::default()),
             is_complete,
+            deadline: None,
             read_waker: None,
             send_waker: None,
         });
@@ -115,6 +129,53 @@ impl OpenCalls {
         if let Some(call) = self.get(stream) {
             call.task = Some(task);
         }
+    }
+
+    pub(super) fn set_timeout(&mut self, stream: StreamKey, now: Duration, timeout: Duration) {
+        if let Some(call) = self.get(stream) {
+            call.deadline = Some(now + timeout);
+            self.schedule_expiry(now, now + timeout);
+        }
+    }
+
+    fn schedule_expiry(&mut self, now: Duration, deadline: Duration) {
+        if self.next_expiry.is_none_or(|next| deadline < next) {
+            let due = deadline.max(now + EXPIRY_INTERVAL_MIN);
+            self.next_expiry = Some(self.next_expiry.map_or(due, |next| next.min(due)));
+        }
+    }
+
+    /// When [`Self::check_deadlines`] must be called at the latest.
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
+        let of_connection = self.connection.deadline();
+        of_connection.into_iter().chain(self.next_expiry).min()
+    }
+
+    /// Ends the calls whose deadline has passed, and checks the state machine's deadline.
+    pub(super) fn check_deadlines(&mut self, now: Duration) -> Result<(), ConnectionError> {
+        if self.next_expiry.take_if(|next| *next <= now).is_some() {
+            let calls = self.calls.iter().flatten();
+            let deadlines = calls.filter_map(|call| Some((call.stream, call.deadline?)));
+            for (stream, deadline) in deadlines.collect::<Vec<_>>() {
+                if deadline <= now {
+                    self.expire(stream);
+                } else {
+                    self.schedule_expiry(now, deadline);
+                }
+            }
+        }
+        self.connection.check_deadline()
+    }
+
+    /// Cancels a call as its client would. If its response has begun, a message may be incomplete,
+    /// so no status can follow. The stream is then reset, as in grpc-go.
+    fn expire(&mut self, stream: StreamKey) {
+        self.cancel(stream);
+        let (response, ()) = deadline_exceeded().into_http::<()>().into_parts();
+        let head = response_block(response.status, response.headers, None);
+        // This closes the stream unless its response has begun. A closed stream is not reset.
+        self.connection.send_only_head(stream, &head);
+        self.connection.reset(stream, ErrorCode::CANCEL);
     }
 
     /// Keeps a copy of the bytes, so that a small request does not hold a large buffer.

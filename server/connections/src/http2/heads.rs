@@ -9,15 +9,9 @@ use std::time::SystemTime;
 /// Stands for an authority that is invalid by RFC 3986. No host has this name (RFC 6761).
 const INVALID_AUTHORITY: &str = "invalid";
 
-/// Whether a request is a gRPC call.
-pub fn is_grpc(head: &RequestHead) -> bool {
-    let content_type = head.fields().find(|(name, _)| *name == b"content-type");
-    content_type.is_some_and(|(_, content_type)| content_type.starts_with(b"application/grpc"))
-}
-
 /// The metadata of a gRPC call, without the fields that all clients send and no handler reads. For
 /// many calls it is empty, and then costs nothing.
-pub fn to_metadata(head: &RequestHead) -> HeaderMap {
+pub(crate) fn to_metadata(head: &RequestHead) -> HeaderMap {
     let is_ignored = |name: &[u8]| {
         matches!(
             name,
@@ -49,13 +43,13 @@ fn to_headers<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> HeaderM
 
 /// The request's authority. An invalid one is accepted, and names no tenant and no permitted host:
 /// gRPC's C core sends lists of addresses and paths of sockets, and so do older Go clients.
-pub fn to_authority(head: &RequestHead) -> Option<Authority> {
+pub(crate) fn to_authority(head: &RequestHead) -> Option<Authority> {
     let authority = head.authority().filter(|authority| !authority.is_empty())?;
     Some(Authority::try_from(authority).unwrap_or(Authority::from_static(INVALID_AUTHORITY)))
 }
 
 /// A request with all its headers; `None` if it has no valid path.
-pub fn to_request<B>(head: &RequestHead, body: B) -> Option<Request<B>> {
+pub(crate) fn to_request<B>(head: &RequestHead, body: B) -> Option<Request<B>> {
     let mut uri = Uri::builder().path_and_query(head.path());
     if let Some(authority) = to_authority(head) {
         let scheme = Scheme::try_from(head.scheme()).ok()?;

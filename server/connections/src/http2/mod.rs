@@ -3,21 +3,20 @@
 //! [`scheduler`](crate::scheduler) charges their time to the connection's account.
 
 mod calls;
-mod heads;
+pub(crate) mod heads;
 mod preface;
 mod respond;
 
 pub use calls::StreamBody;
-pub use heads::{is_grpc, to_authority, to_metadata, to_request};
-pub use holdfast_http2::{ConnectionError, ErrorCode, KeepAlive, Limits, RequestHead};
+pub use holdfast_http2::{ConnectionError, ErrorCode, KeepAlive, Limits};
 pub use preface::PeekedStream;
 
 use crate::connection_memory::{ConnectionMemory, UnsentGuard};
+use crate::gate::{self, PartialHead, RequestKind, Service};
 use crate::request_body::RequestBody;
-use crate::response_body::PendingResponse;
 use crate::scheduler::ConnectionTasks;
 use calls::{OpenCalls, SharedCalls};
-use holdfast_http2::{Event, FRAME_BYTES_MAX, StreamKey};
+use holdfast_http2::{Event, FRAME_BYTES_MAX, RequestHead, StreamKey};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
@@ -44,12 +43,6 @@ thread_local! {
         RefCell::new((vec![0; INPUT_BYTES].into(), RequestHead::default()));
 }
 
-/// Handles the requests of a connection.
-pub trait Service {
-    /// Starts to handle a request. The result is dropped if the client cancels it.
-    fn call(&self, head: &RequestHead, body: RequestBody) -> PendingResponse;
-}
-
 /// Why a connection has ended, other than by the client's close or a graceful shutdown.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -71,11 +64,12 @@ pub struct Http2Connection<S, H> {
     started_at: Instant,
     /// Input that the state machine has not taken yet.
     unparsed_input: Vec<u8>,
+    partial_head: PartialHead,
     /// Counts the output while the client does not take it.
     unwritten: Option<UnsentGuard>,
     /// Whether the server still withholds its `SETTINGS`: see [`Http2Connection::serve`].
     withholds_settings: bool,
-    /// Ends at the state machine's deadline, or before it.
+    /// Ends at the next deadline of the state machine or of a call, or before it.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -108,6 +102,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
             memory,
             started_at: Instant::now(),
             unparsed_input: Vec::new(),
+            partial_head: PartialHead::default(),
             unwritten: None,
             withholds_settings: true,
             timer: None,
@@ -171,13 +166,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         if stop == ReadStop::Closed {
             return Poll::Ready(Ok(()));
         }
+        self.count_partial_head()?;
         // Input that cannot be taken now may depend on output, so stop withholding it.
         self.withholds_settings &= stop == ReadStop::NeedsBytes;
         if self.withholds_settings {
             // No deadline applies, because the client may wait for the server.
             return Poll::Pending;
         }
-        self.shared.lock().connection.check_deadline()?;
+        self.shared.lock().check_deadlines(now)?;
         let is_flushed = self.poll_write(context)?.is_ready();
 
         let mut calls = self.shared.lock();
@@ -186,12 +182,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         }
         calls.register_writer(context.waker());
         let can_read = stop != ReadStop::NeedsBytes && calls.connection.wants_input();
-        let deadline = calls.connection.deadline();
+        let deadline = calls.next_deadline();
         drop(calls);
         if self.poll_timer(context, deadline).is_ready() || can_read {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    fn count_partial_head(&mut self) -> Result<(), ConnectionError> {
+        let connection = &mut self.shared.lock().connection;
+        let bytes = connection.partial_block_bytes();
+        let counted = self.partial_head.count(&self.memory, bytes);
+        counted.map_err(|_| connection.refuse_partial_block())
     }
 
     fn poll_timer(&mut self, context: &mut Context<'_>, deadline: Option<Duration>) -> Poll<()> {
@@ -281,10 +284,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
                 }) => {
                     *head_bytes += head.size();
                     self.withholds_settings = false;
-                    calls.begin(stream, is_complete, is_grpc(head));
+                    let kind = RequestKind::of(head);
+                    calls.begin(stream, is_complete, !matches!(kind, RequestKind::Http));
+                    if let RequestKind::Grpc(Some(timeout)) = kind {
+                        calls.set_timeout(stream, self.started_at.elapsed(), timeout);
+                    }
                     // Release the lock first: if the service drops the body, that takes the lock.
                     drop(calls);
-                    let task = self.spawn_request(stream, head, is_complete);
+                    let task = self.spawn_request(stream, head, kind, is_complete);
                     calls = self.shared.lock();
                     calls.set_task(stream, task);
                 }
@@ -305,10 +312,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         &self,
         stream: StreamKey,
         head: &RequestHead,
+        kind: RequestKind,
         is_complete: bool,
     ) -> async_task::Task<()> {
         let body = StreamBody::new(self.shared.clone(), stream, is_complete);
-        let response = self.service.call(head, RequestBody::Http2(body));
+        let body = RequestBody::Http2(body);
+        let response = gate::admit_http2(&self.service, &self.memory, head, kind, body);
         let has_body = head.method() != b"HEAD";
         let shared = self.shared.clone();
         self.tasks

@@ -31,6 +31,20 @@ pub(super) struct PartialHeaderBlock {
 }
 
 impl Connection {
+    /// The length of a header block that waits for `CONTINUATION` frames; 0 if there is none.
+    pub fn partial_block_bytes(&self) -> usize {
+        let block = self.partial_block.as_ref();
+        block.map_or(0, |block| block.bytes.len())
+    }
+
+    /// Ends the connection, because the caller has no memory for that block. It cannot be skipped:
+    /// each block may change HPACK's dynamic table.
+    pub fn refuse_partial_block(&mut self) -> ConnectionError {
+        self.partial_block = None;
+        let reason = "a long header block exceeds the client's share of memory";
+        self.fail(ConnectionError::overload(reason))
+    }
+
     /// Frees bytes of [`Event::Data`] that the caller has read, so that the client may send more.
     /// Those of a closed stream are free already.
     pub fn release(&mut self, stream: StreamKey, bytes: usize) {
