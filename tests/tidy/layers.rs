@@ -66,7 +66,7 @@ const ARROWS: &[&str] = &[
     "doubles: certs storage",
     "endurance: certs harness proto",
     "fuzz: api auth backup certs config connections consensus doubles harness http2 login peer \
-     proto simulator state storage",
+     proto runtime simulator state storage",
     "harness: certs doubles proto",
     "model: auth state storage",
     "simulator: auth backup consensus doubles model proto replica state storage",

@@ -22,6 +22,7 @@ pub type Target = fn(&[u8]) -> bool;
 pub const TARGETS: &[(&str, Target)] = &[
     ("auth_records", targets::auth_records::run),
     ("backup", targets::backup::run),
+    ("client_port", targets::client_port::run),
     ("command", targets::command::run),
     ("framing", targets::framing::run),
     ("grpc_message", targets::grpc_message::run),

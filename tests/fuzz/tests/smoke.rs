@@ -154,6 +154,7 @@ macro_rules! smoke_tests {
 smoke_tests![
     auth_records,
     backup,
+    client_port,
     command,
     framing,
     grpc_message,

@@ -13,6 +13,7 @@ pub fn of(target: &str) -> Vec<(&'static str, Vec<u8>)> {
     match target {
         "auth_records" => files::auth_records(),
         "backup" => files::backups(),
+        "client_port" => crate::targets::client_port::seeds(),
         "command" => files::commands(),
         "peer_frames" => crate::targets::peer_frames::seeds::frames(),
         "peer_messages" => peers::messages(),
