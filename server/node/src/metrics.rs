@@ -137,7 +137,7 @@ fn add_default_tenant(sampler: &mut Sampler<Node>) {
     sampler.gauge(
         "holdfast_default_tenant_size_bytes",
         "Logical size of the tenant default in bytes, including old revisions.",
-        |node| node.state.default_tenant.size_bytes(),
+        |node| node.state.default_tenant.quota_used_bytes(),
     );
     sampler.gauge(
         "etcd_debugging_mvcc_keys_total",

@@ -261,7 +261,8 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     drop(registry);
     let alarmed = |kind| names_where(&|tenant| tenant.alarms.has(kind));
     let nearly_full = names_where(&|tenant| {
-        is_near(tenant.size_bytes(), tenant.quota_bytes()) && !tenant.alarms.has(AlarmKind::NoSpace)
+        is_near(tenant.quota_used_bytes(), tenant.quota_bytes())
+            && !tenant.alarms.has(AlarmKind::NoSpace)
     });
     let mut all = vec![
         damaged,

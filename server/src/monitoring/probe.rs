@@ -89,7 +89,7 @@ impl TenantProbe {
             });
         }
         QuotaUse::fullest(visible.iter().map(|tenant| QuotaUse {
-            size_bytes: tenant.size_bytes(),
+            size_bytes: tenant.quota_used_bytes(),
             quota_bytes: tenant.quota_bytes(),
         }))
     }
@@ -145,7 +145,7 @@ fn gauges_of(tenant: &Tenant, traffic: &TenantTraffic) -> TenantGauges {
         watch_streams: tenant.watches.stream_count() as u64,
         keys: tenant.keys() as u64,
         leases: tenant.leases.count() as u64,
-        db_size_bytes: tenant.size_bytes(),
+        db_size_bytes: tenant.quota_used_bytes(),
         quota_bytes: tenant.quota_bytes(),
         has_no_space: tenant.alarms.has(AlarmKind::NoSpace),
     }

@@ -44,6 +44,8 @@ async fn a_full_tenant_takes_as_many_new_keys_after_one_delete_and_one_compactio
         root.compact(root.revision().await).await.unwrap();
         let has_no_alarm = async || root.status().await.unwrap().errors.is_empty().then_some(());
         eventually(3 * PATIENCE, "the alarm ends", has_no_alarm).await;
+        let is_empty = async || (root.status().await.unwrap().db_size < 100).then_some(());
+        eventually(PATIENCE, "the tenant is reported as empty", is_empty).await;
         assert_eq!(fill(&root, 'b').await, count, "{name}");
     }
 }

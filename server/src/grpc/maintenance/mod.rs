@@ -147,7 +147,7 @@ impl<'a> MaintenanceService<'a> {
                 }
             };
             // At least 1, because clients divide by the size.
-            let size = (self.tenant.size_bytes() as i64).max(1);
+            let size = (self.tenant.quota_used_bytes() as i64).max(1);
             Ok(pb::StatusResponse {
                 header: Some(self.connection.header()),
                 version: version::COMPATIBLE.to_owned(),

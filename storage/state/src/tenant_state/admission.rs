@@ -35,13 +35,18 @@ impl Tenant {
         })
     }
 
-    /// The free part of the quota. The tombstones that a compaction keeps do not count: only a
-    /// compaction after a further write removes them, and they could prevent that write.
-    pub(super) fn free_bytes(&self) -> u64 {
+    /// The size that counts for the quota. The tombstones that a compaction keeps do not count:
+    /// only a compaction after a further write removes them, and they could prevent that write.
+    pub fn quota_used_bytes(&self) -> u64 {
         let kept = self.index.read().summary().kept_tombstones;
         let kept_bytes = kept.keys as u64 * ROW_OVERHEAD_BYTES + kept.key_bytes as u64;
+        self.size_bytes().saturating_sub(kept_bytes)
+    }
+
+    /// The free part of the quota.
+    pub(super) fn free_bytes(&self) -> u64 {
         let quota = self.quota_bytes().unwrap_or(u64::MAX);
-        quota.saturating_sub(self.size_bytes().saturating_sub(kept_bytes))
+        quota.saturating_sub(self.quota_used_bytes())
     }
 
     /// Whether a request that needs `cost` more bytes fits into the quota.
