@@ -956,7 +956,7 @@ tests:
           - exp_labels:
               {severity: warning, cause: tenant_limit, job: holdfast, tenant: acme, kind: near_total_key_bytes}
             exp_annotations:
-              summary: The tenant acme of holdfast uses over 90 % of a limit.
+              summary: The tenant acme of holdfast has nearly reached a limit.
               description: >-
                 At the limit, it cannot add data. Run "holdfastctl status" to see the limit.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused

@@ -415,7 +415,7 @@ groups:
         labels: {severity: warning, cause: tenant_limit}
         annotations:
           summary: >-
-            The tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} uses over 90 % of a limit.
+            The tenant {{ or $labels.tenant "(other)" }} of {{ $labels.job }} has nearly reached a limit.
           description: >-
             At the limit, it cannot add data. Run "holdfastctl status" to see the limit.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastquotanearlyused

@@ -138,7 +138,7 @@ fn is_near(used: u64, limit: Option<u64>) -> bool {
 pub(crate) fn near_limits(node: &Node, candidates: &[Arc<Tenant>]) -> [pb::HealthProblem; 3] {
     let near = |kind, limit: TenantLimit, predicate: &dyn Fn(&Tenant) -> bool| {
         let found = candidates.iter().filter(|tenant| predicate(tenant));
-        let summary = format!("Over 90 % of the limit {} is used", limit.name());
+        let summary = format!("The limit {} is nearly used", limit.name());
         tenant_problem(kind, &summary, found.map(|tenant| tenant.name()).collect())
     };
     [
@@ -153,10 +153,11 @@ pub(crate) fn near_limits(node: &Node, candidates: &[Arc<Tenant>]) -> [pb::Healt
                 is_near(tenant.total_key_bytes(), limit)
             },
         ),
-        // The tenant's own limit, or its share of `--max-leases`.
+        // The tenant's own limit, or its share of `--max-leases`. A single user is refused at eight
+        // ninths of that, so the warning must come earlier.
         near("near_leases", TenantLimit::Leases, &|tenant| {
             let limit = tenant.leases_max(node.config.max_leases as u64);
-            is_near(tenant.leases.count() as u64, Some(limit))
+            is_near(tenant.leases.count() as u64, Some(limit - limit / 9))
         }),
     ]
 }

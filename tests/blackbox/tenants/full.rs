@@ -111,8 +111,8 @@ async fn status_warns_the_tenant_and_the_platform_before_a_limit_is_reached() {
             String::from_utf8(output.stdout).unwrap(),
         )
     };
-    for (name, value) in [("keys", 22), ("total-key-bytes", 2_200), ("leases", 22)] {
-        let warning = format!("Over 90 % of the limit {name} is used in tenant inside.");
+    for (name, value) in [("keys", 22), ("total-key-bytes", 2_200), ("leases", 24)] {
+        let warning = format!("The limit {name} is nearly used in tenant inside.");
         assert!(!status(Tenant::Default).1.contains(&warning));
         limit(&admin, "inside", &[(name, value)]).await.unwrap();
         for tenant in [Tenant::Default, Tenant::Inside] {
@@ -122,6 +122,6 @@ async fn status_warns_the_tenant_and_the_platform_before_a_limit_is_reached() {
                 "{code:?}: {text}"
             );
         }
-        assert!(!status(Tenant::Neighbour).1.contains("Over 90 %"));
+        assert!(!status(Tenant::Neighbour).1.contains("nearly used"));
     }
 }
