@@ -161,6 +161,10 @@ async fn a_revocation_names_the_certificate_in_use_and_refuses_its_serial_in_dec
     let hex = &leaked.serial_hex;
     let decimal = format!("cert revoke --serial={}", to_decimal(hex));
     assert_fails(&owner, &decimal, &format!("give --serial {hex}"));
+    // No member knows a certificate that has not connected since its start.
+    let unused = to_decimal(&root_of(&ca).serial_hex);
+    let revoke_unused = format!("cert revoke --serial={unused}");
+    assert_fails(&owner, &revoke_unused, "seems to be decimal");
     assert!(run(&owner, "cert list-revoked").contains("has no revocations"));
 
     for (serial, warning) in [

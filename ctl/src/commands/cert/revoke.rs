@@ -22,6 +22,8 @@ use crate::{
 const TARGETS_PER_REVOKE: usize = 250;
 /// See `UnrevokeRequest`.
 const TARGETS_PER_UNREVOKE: usize = 25;
+/// Of a million random hexadecimal numbers of this length, fewer than one has no letter.
+const DECIMAL_DIGITS_MIN: usize = 30;
 
 fn certificate(serial: String, ca_name_sha256: &[u8]) -> RevocationTarget {
     RevocationTarget {
@@ -151,14 +153,18 @@ async fn match_serials(
     for certificate in &matches {
         serials.remove(&*certificate.serial);
     }
+    let is_long = |serial: &String| serial.len() >= DECIMAL_DIGITS_MIN;
+    let seems_decimal = |hex: &str| {
+        args.target.serial.as_ref().is_some_and(is_long) || others.iter().any(|it| it.serial == hex)
+    };
     let warning = match (
         serials.len(),
         args.target.serial.as_deref().and_then(decimal_serial),
     ) {
         (0, _) => None,
-        (_, Some(hex)) if !args.allow_unknown && others.iter().any(|it| it.serial == hex) => {
+        (_, Some(hex)) if !args.allow_unknown && seems_decimal(&hex) => {
             return bad_arguments(format!(
-                "--serial must be hexadecimal, and this number matches a certificate in use only if it is read as decimal. Nothing was revoked: give --serial {hex}, or --allow-unknown if the number is hexadecimal"
+                "--serial must be hexadecimal, but this number seems to be decimal. Nothing was revoked: give --serial {hex}, or --allow-unknown if the number is hexadecimal"
             ));
         }
         (_, Some(hex)) => Some(format!(
