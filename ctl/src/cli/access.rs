@@ -158,7 +158,7 @@ pub(crate) enum AccessCommand {
 pub(crate) struct CanIArgs {
     #[command(flatten)]
     pub(crate) permission: PermissionArgs,
-    /// Ask about this user; needs the role root.
+    /// Ask about this user; needs the role root or holdfast:auditor.
     #[arg(long = "as", value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) as_user: Option<String>,
 }
