@@ -113,10 +113,12 @@ impl Model {
     /// The fair share as docs/internals/admission-control.md defines it, from the charges alone.
     fn fair_share(&self, user: &Account, resource: Resource) -> u64 {
         let of_all = self.share_of(user, resource, CAPACITY, |_| true);
-        match resource.is_lasting() {
-            true => of_all.min(self.share_of(user, resource, CAPACITY / 2, Resource::is_lasting)),
-            false => of_all,
-        }
+        let in_half: fn(Resource) -> bool = match resource {
+            Resource::FewRows => |other| other == Resource::FewRows,
+            _ if resource.is_lasting() => Resource::is_lasting,
+            _ => return of_all,
+        };
+        of_all.min(self.share_of(user, resource, CAPACITY / 2, in_half))
     }
 
     /// The fair share within `capacity`, level by level. Only resources that pass `counts` use it
@@ -234,6 +236,16 @@ impl Model {
             assert_eq!(next.limit(*resource), first.limit(*resource));
         }
     }
+}
+
+#[test]
+fn the_fair_share_of_reservations_for_writes_is_one_of_half_the_memory() {
+    let mut world = Model::new();
+    world.apply(Step::TakeAll(0, Resource::FewRows));
+    world.apply(Step::SetWeights(3, 1, 1));
+    world.apply(Step::TakeAll(3, Resource::FewRows));
+    world.check_sums();
+    world.end();
 }
 
 proptest! {
