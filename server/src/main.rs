@@ -16,10 +16,10 @@ mod metrics;
 mod monitoring;
 mod moves;
 mod security;
-mod settings;
 mod v2;
 
 use holdfast_config::Outcome;
+use holdfast_node::bootstrap::settings;
 use holdfast_node::version;
 use holdfast_runtime::terminal::escape_controls;
 use std::io::Write;

@@ -1,12 +1,11 @@
 //! Opens a member's files: the data directory, the raft log and the store.
 
 use super::errors::BootError;
-use super::keyring::{KeyringKey, open_keyring};
 use holdfast_config::{ClusterState, Config, Profile};
 use holdfast_login::seed_file::{SeedFile, SeedKind};
 use holdfast_node::bootstrap;
-use holdfast_node::bootstrap::Identity;
-use holdfast_storage::LogPosition;
+use holdfast_node::bootstrap::keyring::{KeyringKey, open_keyring};
+use holdfast_node::bootstrap::{FOUNDING_INDEX, Identity};
 use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
@@ -22,15 +21,6 @@ use std::sync::Arc;
 const SEGMENT_BYTES: u64 = 32 << 20;
 /// Size of the log's in-memory cache, which serves followers that lag slightly.
 const LOG_CACHE_BYTES: usize = 2 << 20;
-/// The log of a raft group starts after this entry.
-pub(crate) const FOUNDING_INDEX: u64 = 1;
-/// A restored cluster's log begins after this position, so that members that join later get a
-/// snapshot. A store with a lower index would be taken for the remains of an interrupted first
-/// start, which are accepted without an identity.
-pub(crate) const RESTORED_POSITION: LogPosition = LogPosition {
-    index: FOUNDING_INDEX + 1,
-    term: 1,
-};
 
 /// A data directory that this process has locked.
 pub(super) struct LockedDirectory {

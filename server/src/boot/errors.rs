@@ -1,12 +1,12 @@
 //! Startup errors.
 
-use super::keyring::UnlockError;
 use crate::security::tls::TlsSetupError;
 use holdfast_config::ConfigError;
 use holdfast_consensus::CoreError;
 use holdfast_login::TokensError;
 use holdfast_login::seed_file::SeedFileError;
 use holdfast_node::bootstrap::BootstrapError;
+use holdfast_node::bootstrap::keyring::UnlockError;
 use holdfast_state::RestoreError;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};

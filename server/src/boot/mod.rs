@@ -2,11 +2,8 @@
 
 mod disk;
 pub(crate) mod errors;
-pub(crate) mod keyring;
 mod repair;
 mod state;
-
-pub(crate) use disk::RESTORED_POSITION;
 
 use crate::background::store_repair::StoreRepair;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
@@ -26,6 +23,7 @@ use holdfast_login::{TokenScope, Tokens};
 use holdfast_node::Node;
 use holdfast_node::admission::Admission;
 use holdfast_node::audit::PeerAudit;
+use holdfast_node::bootstrap::keyring::KeyringKey;
 use holdfast_node::bootstrap::{self, Bootstrap, Identity};
 use holdfast_node::cluster::state::Cluster;
 use holdfast_node::cluster::{RaftTransport, peer_version};
@@ -49,7 +47,6 @@ use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
-use keyring::KeyringKey;
 use repair::StartupDamage;
 use state::InitialMembership;
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! Opens log and state, and begins their repair if one is damaged
 //! (`docs/internals/store-repair.md`).
 
-use super::disk::{FOUNDING_INDEX, LockedDirectory};
+use super::disk::LockedDirectory;
 use super::errors::BootError;
 use crate::background::store_repair::StoreRepair;
 use holdfast_config::Config;
 use holdfast_node::Node;
+use holdfast_node::bootstrap::FOUNDING_INDEX;
 use holdfast_state::{Membership, RestoreError};
 use holdfast_storage::backend::{OpenError, ReadError, Store};
 use holdfast_storage::datadir::{DataDir, PeersFile};

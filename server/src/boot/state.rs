@@ -1,10 +1,11 @@
 //! Restores the replicated state from the store, and handles `--force-new-cluster`.
 
-use super::disk::{FOUNDING_INDEX, LockedDirectory, RESTORED_POSITION};
+use super::disk::LockedDirectory;
 use super::errors::BootError;
 use holdfast_config::{Config, InitialMember, ListenUrl, Profile};
 use holdfast_consensus::CoreError;
 use holdfast_node::bootstrap::Identity;
+use holdfast_node::bootstrap::{FOUNDING_INDEX, RESTORED_POSITION};
 use holdfast_node::state::clock::Clock;
 use holdfast_state::{Machine, MachineOptions, Member, RestoreError};
 use holdfast_storage::backend::{Opened, Store};

@@ -6,7 +6,6 @@
 //! operator replaces the member and may delete its data, so no other error may get these codes.
 
 use crate::boot::errors::BootError;
-use crate::boot::keyring::UnlockError;
 use crate::security::tls::TlsSetupError;
 use holdfast_audit::StartError;
 use holdfast_backup::continuous::ArchiveError;
@@ -17,6 +16,7 @@ use holdfast_connections::listen::ListenError;
 use holdfast_consensus::CoreError;
 use holdfast_login::TokensError;
 use holdfast_login::seed_file::SeedFileError;
+use holdfast_node::bootstrap::keyring::UnlockError;
 use holdfast_node::bootstrap::{BootstrapError, ServiceError};
 use holdfast_node::cluster::{CorruptionError, PublishError};
 use holdfast_node::lifecycle::FatalError;

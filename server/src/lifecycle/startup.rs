@@ -4,10 +4,10 @@
 use super::notify::Notifier;
 use super::{initial_setup, sandbox};
 use crate::background::store_repair::wait_for_peers_file;
-use crate::boot::keyring::{KeyringKey, UnlockError};
 use holdfast_backup::file::encryption::KeySet;
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
+use holdfast_node::bootstrap::keyring::{KeyringKey, UnlockError};
 use holdfast_node::cluster::{self, awaits_promotion, not_ready_reason};
 use holdfast_node::lifecycle::FatalError;
 use holdfast_proto::ServerExit;

@@ -4,10 +4,10 @@
 //! thread. Each proposal or network call is spawned on the runtime of `hf-move`, and the thread
 //! waits for the result.
 
-use super::client::Client;
 use super::protections::{departure, protections};
 use super::{admission, problems};
 use crate::security::tls::ListenerTls;
+use holdfast_node::cluster::fleet_client::FleetConnection;
 
 use holdfast_backup::continuous::{Uploader, time_text};
 use holdfast_node::Node;
@@ -104,7 +104,7 @@ impl MoveTask {
     pub(super) fn link(&self, urls: &[String]) -> impl Link {
         TaskLink {
             task: self,
-            client: Arc::new(Mutex::new(Client::new(
+            client: Arc::new(Mutex::new(FleetConnection::new(
                 self.context.node.fleet_tls.clone(),
                 urls,
             ))),
@@ -114,7 +114,7 @@ impl MoveTask {
 
 struct TaskLink<'a> {
     task: &'a MoveTask,
-    client: Arc<Mutex<Client>>,
+    client: Arc<Mutex<FleetConnection>>,
 }
 
 impl Link for TaskLink<'_> {

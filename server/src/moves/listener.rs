@@ -1,10 +1,10 @@
 //! The listener for other clusters. Only certificates of `--fleet-trusted-ca-file` get a
 //! connection.
 
-use super::client::status;
 use super::leader::MoveContext;
 use holdfast_certs::{CertificateIdentity, PeerTls, ServerStream};
 use holdfast_consensus::ENTRY_BYTES_MAX;
+use holdfast_node::cluster::fleet_client::status;
 use holdfast_proto::fleet::fleet_server::{Fleet, FleetServer};
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};

@@ -5,14 +5,12 @@
 //! it, and the *fleet* all clusters that trust each other for moves.
 
 mod admission;
-mod client;
 mod leader;
 mod listener;
 pub(crate) mod problems;
 mod protections;
 mod tasks;
 
-pub(crate) use client::{Client, status};
 pub(crate) use protections::departure;
 
 use crate::security::tls::ListenerTls;
@@ -33,14 +31,6 @@ const COPIES_MAX: usize = 2;
 /// about ended moves.
 pub(crate) const DESCRIPTORS_MAX: u64 =
     (MOVES_MAX + 1 + listener::HANDSHAKES_MAX + listener::CONNECTIONS_MAX) as u64;
-
-/// See [`holdfast_state::Move::id`].
-pub(crate) fn new_move_id() -> u128 {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u128::from(now.as_secs()) << 64
-        | u128::from(now.subsec_nanos()) << 32
-        | u128::from(rand::random::<u32>())
-}
 
 /// Binds `--listen-fleet-url`, if it is given.
 pub(crate) fn bind(config: &Config) -> Result<Option<TcpListener>, String> {

@@ -7,6 +7,7 @@ mod changes;
 mod contacts;
 mod corruption;
 pub mod discovered_peers;
+pub mod fleet_client;
 mod good_copies;
 mod handler;
 mod health;

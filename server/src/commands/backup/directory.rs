@@ -2,8 +2,8 @@
 
 use super::error::{CommandError, failed_at};
 use super::owner::DirectoryOwner;
-use crate::boot::keyring::{KeyringKey, open_keyring};
 use holdfast_config::Config;
+use holdfast_node::bootstrap::keyring::{KeyringKey, open_keyring};
 use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::keyring::Keyring;

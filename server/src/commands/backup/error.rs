@@ -1,10 +1,10 @@
 //! The errors of the offline commands for snapshots and backups.
 
 use super::downloads;
-use crate::boot::keyring::UnlockError;
 use holdfast_backup::continuous::ArchiveError;
 use holdfast_backup::file::{BackupError, BumpError};
 use holdfast_config::ConfigError;
+use holdfast_node::bootstrap::keyring::UnlockError;
 use holdfast_state::{RestoreError, TenantUid};
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};

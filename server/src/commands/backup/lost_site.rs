@@ -6,7 +6,6 @@
 use super::downloads::Downloads;
 use super::recover::{BackupSelection, find_tenant};
 use super::timeline::{Timeline, ids_text};
-use crate::moves::{Client, new_move_id};
 use crate::security::tls::load_fleet_tls;
 use bytes::Bytes;
 use holdfast_auth::AuthChange;
@@ -14,6 +13,7 @@ use holdfast_backup::continuous::{Recovered, Recovery, Target, time_text, unix_m
 use holdfast_backup::file::{BackupError, LOST_REVOCATIONS_WARNING, Progress};
 use holdfast_certs::{CaCertificate, PeerTls};
 use holdfast_config::offline::{ArchiveArgs, RestoreIntoArgs};
+use holdfast_node::cluster::fleet_client::{FleetConnection, new_move_id};
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use holdfast_replica::moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
 use holdfast_state::{MovePhase, Registry, TenantRecord, TenantUid, renumbered_key};
@@ -96,14 +96,14 @@ impl Options {
         })
     }
 
-    fn client(&self) -> Client {
-        Client::new(Some(self.tls.clone()), &self.urls)
+    fn client(&self) -> FleetConnection {
+        FleetConnection::new(Some(self.tls.clone()), &self.urls)
     }
 }
 
 fn ca_keys(path: &str) -> Result<Vec<Bytes>, Failure> {
     let all = CaCertificate::parse_all(
-        &crate::settings::read_file(path.as_ref())?,
+        &holdfast_node::bootstrap::settings::read_file(path.as_ref())?,
         SystemTime::now(),
     )?;
     Ok(all.iter().map(|ca| ca.key_sha256.to_vec().into()).collect())

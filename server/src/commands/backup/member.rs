@@ -1,9 +1,9 @@
 //! The settings of the member whose backup a command reads or restores.
 
 use super::error::{CommandError, failed_at};
-use crate::settings;
 use holdfast_backup::file::encryption::KeySet;
 use holdfast_config::{Config, Outcome, UNIT_DATA_DIR};
+use holdfast_node::bootstrap::settings;
 use std::path::Path;
 
 /// Whether a flag names a file of settings.

@@ -98,7 +98,7 @@ impl BackupSelection {
     fn read_settings(&mut self, program: &Path, archive: &ArchiveArgs) -> Result<(), CommandError> {
         let mut files = archive.settings.settings();
         if self.url.is_none() && files.is_empty() {
-            files.extend(crate::settings::unit_flag());
+            files.extend(holdfast_node::bootstrap::settings::unit_flag());
         }
         self.read_named_files(program, files)
     }

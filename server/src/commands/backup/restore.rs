@@ -2,12 +2,12 @@
 
 use super::directory::NewDirectory;
 use super::error::{CommandError, failed_at};
-use crate::boot::RESTORED_POSITION;
 use bytes::Bytes;
 use holdfast_backup::file::LOST_REVOCATIONS_WARNING;
 use holdfast_backup::file::{BackupError, Contents};
 use holdfast_config::{Config, Profile};
 use holdfast_node::bootstrap;
+use holdfast_node::bootstrap::RESTORED_POSITION;
 use holdfast_state::{TenantRecord, issuers_without_uid, registry_record_tenant};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::level::{LevelError, OLDEST_LEVEL};

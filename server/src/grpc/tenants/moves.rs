@@ -4,9 +4,10 @@
 
 use super::{TenantsService, actions, refused};
 use crate::calls::call::Call;
-use crate::moves::{Client, MOVES_MAX, departure, status};
+use crate::moves::{MOVES_MAX, departure};
 use holdfast_certs::Target;
 use holdfast_connections::response_body::EncodedResponse;
+use holdfast_node::cluster::fleet_client::{FleetConnection, new_move_id, status};
 use holdfast_proto::fleet::{TransferRequest, TransferResponse, transfer_request::Step};
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_replica::moves::{
@@ -154,7 +155,8 @@ impl TenantsService<'_> {
 
     /// Asks the target for its state of the move; `None` if it does not respond in time.
     async fn query_target(&self, uid: TenantUid, last: &Move) -> Option<TransferResponse> {
-        let mut target = Client::new(self.connection.node().fleet_tls.clone(), &last.target_urls);
+        let mut target =
+            FleetConnection::new(self.connection.node().fleet_tls.clone(), &last.target_urls);
         tokio::time::timeout(INQUIRY_TIMEOUT, target.call(&inquiry(uid, last)))
             .await
             .ok()?
@@ -198,7 +200,7 @@ impl TenantsService<'_> {
         check_movable(&tenant).map_err(status)?;
         self.check_cas_not_shared(id)?;
         let mut new_move = Move {
-            id: crate::moves::new_move_id(),
+            id: new_move_id(),
             source_cluster: self.identity.cluster,
             hold: wire.hold,
             reference: wire.reference.clone(),
@@ -206,7 +208,7 @@ impl TenantsService<'_> {
             accepted_risks: Some(accepted),
             ..Move::default()
         };
-        let mut client = Client::new(node.fleet_tls.clone(), &new_move.target_urls);
+        let mut client = FleetConnection::new(node.fleet_tls.clone(), &new_move.target_urls);
         client.check_settings().map_err(status)?;
         let mut request = TransferRequest {
             level,

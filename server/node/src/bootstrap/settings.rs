@@ -7,12 +7,12 @@ use std::process::Command;
 use std::{env, io};
 
 /// The flag that reads the settings of the systemd unit, if it has any.
-pub(crate) fn unit_flag() -> Option<String> {
+pub fn unit_flag() -> Option<String> {
     holdfast_config::unit_has_settings(read_file).then(|| format!("--env-file={UNIT_ENV_FILE}"))
 }
 
 /// Whether `--print-config` is all that was given, so that the user means the unit's settings.
-pub(crate) fn prints_unit_settings(arguments: &[String]) -> bool {
+pub fn prints_unit_settings(arguments: &[String]) -> bool {
     let is_setting = |name: &[u8]| name.starts_with(b"ETCD_") || name.starts_with(b"HOLDFAST_");
     arguments == ["--print-config"]
         && !env::vars_os().any(|(name, _)| is_setting(name.as_encoded_bytes()))
@@ -21,7 +21,7 @@ pub(crate) fn prints_unit_settings(arguments: &[String]) -> bool {
 /// Executes the program again if its environment lacks variables of `--env-file`. Libraries read
 /// credentials from the environment, which safe code cannot change. Call it before anything with
 /// side effects.
-pub(crate) fn adopt_service_variables(config: &Config) -> io::Result<()> {
+pub fn adopt_service_variables(config: &Config) -> io::Result<()> {
     let all = config.service_variables().iter();
     let mut missing = all
         .filter(|(name, _)| env::var_os(name).is_none())
@@ -39,7 +39,7 @@ pub(crate) fn adopt_service_variables(config: &Config) -> io::Result<()> {
 
 /// Reads a file of settings. It may be a device without an end, so this stops well above the length
 /// that the configuration accepts.
-pub(crate) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     const READ_BYTES_MAX: u64 = 16 << 20;
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path)?;

@@ -4,10 +4,10 @@
 //! directory writes a file. So a wrong or missing key changes nothing. The keyring is read again
 //! under the lock.
 
+use crate::encryption::{recovery_key_of, rewrap, root_key_of, wrap, wrapped_by_root_key};
 use holdfast_config::{Config, EncryptionConfig, KeySource};
 use holdfast_kms::{KmsError, RootKeys, describe, wrap_for_recovery};
 use holdfast_login::seed_file::{SeedFile, SeedFileError, SeedKind};
-use holdfast_node::encryption::{recovery_key_of, rewrap, root_key_of, wrap, wrapped_by_root_key};
 use holdfast_storage::datadir::{DataDir, DataDirError};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::keyring::{
@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 /// Why a data directory cannot be decrypted or encrypted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UnlockError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum UnlockError {
     #[error("the data directory {} is encrypted: give --encryption-key with its root key ({root_key})", path.display())]
     NoSetting { path: PathBuf, root_key: String },
     #[error("--encryption-key does not open the data directory: {0}")]
@@ -45,19 +46,19 @@ pub(crate) enum UnlockError {
 
 impl UnlockError {
     /// Whether the provider may succeed later with the same settings.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unwrap(source) | Self::Wrap(source) if source.is_transient())
     }
 
     /// Whether a working provider has refused the key.
-    pub(crate) fn is_refusal(&self) -> bool {
+    pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Unwrap(source) | Self::Wrap(source) | Self::RecoveryKey(source)
             if source.is_permanent())
     }
 }
 
 /// The key that unlocks a directory's keyring, or that will lock a new one.
-pub(crate) struct KeyringKey {
+pub struct KeyringKey {
     secret: Secret,
     wrapping: Wrapping,
     /// Whether the settings ask for another source or recovery key than `wrapping` has.
@@ -66,7 +67,7 @@ pub(crate) struct KeyringKey {
 
 impl KeyringKey {
     /// Calls the provider, and changes no file. `None` if the directory stays unencrypted.
-    pub(crate) fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
+    pub fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
         let root = &config.data_dir;
         refuse_keys_inside(config)?;
         DataDir::check_no_conversion(root)?;
@@ -133,7 +134,7 @@ impl KeyringKey {
 }
 
 /// Unlocks the directory's keyring. If it has none, `key` creates one.
-pub(crate) fn open_keyring(
+pub fn open_keyring(
     config: &EncryptionConfig,
     data_dir: &DataDir,
     key: Option<KeyringKey>,

@@ -27,16 +27,17 @@ const NO_FLEET: &str =
     "this member cannot move tenants: start all members with --listen-fleet-url and its TLS files";
 
 /// A client of another cluster's fleet port, which tries the URLs in turn to find the leader.
-pub(crate) struct Client {
+pub struct FleetConnection {
     tls: Option<Arc<PeerTls>>,
     /// The first one is in use.
     urls: Vec<String>,
     connection: Option<(PeerConnector, FleetClient<Channel>)>,
 }
 
-impl Client {
-    pub(crate) fn new(tls: Option<Arc<PeerTls>>, urls: &[String]) -> Client {
-        Client {
+impl FleetConnection {
+    /// Connects with the first call. `tls` is `None` on a member without a fleet port.
+    pub fn new(tls: Option<Arc<PeerTls>>, urls: &[String]) -> FleetConnection {
+        FleetConnection {
             tls,
             urls: urls.to_vec(),
             connection: None,
@@ -44,7 +45,7 @@ impl Client {
     }
 
     /// Checks that this member can reach other clusters.
-    pub(crate) fn check_settings(&self) -> Result<(), MoveError> {
+    pub fn check_settings(&self) -> Result<(), MoveError> {
         self.tls
             .as_ref()
             .map(drop)
@@ -52,10 +53,7 @@ impl Client {
     }
 
     /// Sends a request to the target's leader.
-    pub(crate) async fn call(
-        &mut self,
-        request: &TransferRequest,
-    ) -> Result<TransferResponse, MoveError> {
+    pub async fn call(&mut self, request: &TransferRequest) -> Result<TransferResponse, MoveError> {
         let started_at = Instant::now();
         let mut untried = self.urls.len();
         while let (Some(url), Some(_)) = (self.urls.first().cloned(), &self.tls) {
@@ -107,9 +105,17 @@ impl Client {
 }
 
 /// The form of an error on the wire.
-pub(crate) fn status(error: MoveError) -> Status {
+pub fn status(error: MoveError) -> Status {
     match error {
         MoveError::Refused(text) => Status::failed_precondition(text),
         MoveError::Unavailable(text) => Status::unavailable(text),
     }
+}
+
+/// See [`holdfast_state::Move::id`].
+pub fn new_move_id() -> u128 {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u128::from(now.as_secs()) << 64
+        | u128::from(now.subsec_nanos()) << 32
+        | u128::from(rand::random::<u32>())
 }
