@@ -12,7 +12,10 @@ pub const OLDEST_LEVEL: u32 = 2;
 
 /// For each level from [`OLDEST_LEVEL`] on, the first release that reads it. Append one to add a
 /// level.
-const RELEASES: [&str; 1] = ["0.2.0"];
+const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
+
+/// From this level on, the command that forces the abort of a move has a time.
+pub const TIMED_FORCED_ABORT_LEVEL: u32 = 3;
 
 /// An error names at most this many issuers.
 const NAMED_ISSUERS_MAX: usize = 20;

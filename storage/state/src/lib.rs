@@ -104,6 +104,7 @@ pub use transfer::import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,
     ImportProgress, ImportSource, ImportStep,
 };
+pub use transfer::raised_revision::{REVISION_STEP, raised_revision};
 pub use transfer::reset::ResetTenant;
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
 pub use transfer::steps::{RowHash, RowSteps, final_steps};

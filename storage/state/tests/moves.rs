@@ -264,7 +264,7 @@ fn a_write_in_the_entry_of_a_forced_abort_gets_a_raised_revision() {
     let open = TenantChange::Move {
         uid: source.uid,
         id: MOVE,
-        step: MoveStep::ForceOpen(MovePhase::Moved),
+        step: MoveStep::ForceOpen(MovePhase::Moved, None),
     };
     // The first command makes the tenant one whose commands are applied at once.
     for (tenant, command) in [

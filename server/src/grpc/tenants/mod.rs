@@ -629,3 +629,9 @@ fn refused(error: impl Into<RegistrationError>) -> Status {
         error => Status::failed_precondition(error.to_string()),
     }
 }
+
+/// The present time for [`holdfast_state::raised_revision`].
+fn unix_ms() -> u64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}

@@ -19,7 +19,7 @@ use holdfast_state::{
     TenantError, TenantRecord, TenantUid, issuers_without_uid,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::LevelError;
+use holdfast_storage::level::{LevelError, TIMED_FORCED_ABORT_LEVEL};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -178,7 +178,10 @@ impl TenantsService<'_> {
                 .map_err(|it| Status::failed_precondition(format!("etcdserver: {it}")))?;
         }
         let target_state = self.query_target(record.uid, last).await;
-        let (step, is_forced) = forced_step(last, target_state.as_ref()).map_err(status)?;
+        let has_time = self.state.tenants.members().level() >= TIMED_FORCED_ABORT_LEVEL;
+        let unix_ms = has_time.then(super::unix_ms);
+        let (step, is_forced) =
+            forced_step(last, target_state.as_ref(), unix_ms).map_err(status)?;
         let mut response = self.commit_step(call, record.uid, last.id, step).await?;
         if is_forced {
             tracing::warn!(tenant = record.name, "{FORCED_WARNING}");

@@ -10,8 +10,8 @@ use crate::grpc::requirements::PolicyOnly;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Command, CopyPath, CopyState, ServingState, Tenant, TenantChange, TenantError, Validator,
-    stored_revision,
+    Command, CopyPath, CopyState, REVISION_STEP, ServingState, Tenant, TenantChange, TenantError,
+    Validator, raised_revision, stored_revision,
 };
 use holdfast_storage::TenantId;
 use tonic::{Request, Status};
@@ -50,11 +50,12 @@ impl TenantsService<'_> {
                     .await?;
             }
             let last_revision = self.last_revision(&old, wire.last_revision)?;
+            let raised = raised_revision(last_revision.cast_signed(), super::unix_ms());
             call.audit()
                 .set_platform_action(Some(record.uid), "reset".to_owned());
             let command = Command::Tenant(TenantChange::Reset {
                 id,
-                last_revision,
+                last_revision: (raised - REVISION_STEP).max(0).unsigned_abs(),
                 revocations: revocations.into(),
             });
             let new = self.change_tenant(&call, command).await?;

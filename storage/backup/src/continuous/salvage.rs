@@ -78,7 +78,7 @@ impl Recovery {
     pub fn empty_default(&self) -> Result<Recovered, ArchiveError> {
         let chains = self.chains_of(&TenantUid(0).to_string()).iter();
         let revision = chains.map(|chain| chain.last.revision).fold(1, i64::max);
-        let reset = ResetTenant::after(revision.unsigned_abs()).map_err(io::Error::other)?;
+        let reset = ResetTenant::at(revision).map_err(io::Error::other)?;
         let records = TenantRecords::decode(&reset.records(TenantId::DEFAULT), TenantId::DEFAULT)?;
         // The other tenants determine the level of the restored cluster.
         let origin = Origin {

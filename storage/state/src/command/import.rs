@@ -25,6 +25,7 @@ const ADOPT_ALL: u8 = 12;
 const RAISE_REVISION: u8 = 13;
 const STAGE_ACCESS: u8 = 14;
 const COMMIT_WITH_ACCESS: u8 = 15;
+const RAISE_REVISION_AT: u8 = 16;
 
 // The flags of a row.
 const TOMBSTONE: u8 = 1;
@@ -64,7 +65,11 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
         }
         ImportStep::Adopt => out.put_u8(ADOPT),
         ImportStep::AdoptAll => out.put_u8(ADOPT_ALL),
-        ImportStep::RaiseRevision => out.put_u8(RAISE_REVISION),
+        ImportStep::RaiseRevision(None) => out.put_u8(RAISE_REVISION),
+        ImportStep::RaiseRevision(Some(unix_ms)) => {
+            out.put_u8(RAISE_REVISION_AT);
+            out.put_varint(*unix_ms);
+        }
         ImportStep::Rollback(step) => encode_rollback(step, out),
         ImportStep::Fence { target, lifts } => {
             out.put_u8(FENCE);
@@ -103,7 +108,8 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
         },
         ADOPT => ImportStep::Adopt,
         ADOPT_ALL => ImportStep::AdoptAll,
-        RAISE_REVISION => ImportStep::RaiseRevision,
+        RAISE_REVISION => ImportStep::RaiseRevision(None),
+        RAISE_REVISION_AT => ImportStep::RaiseRevision(Some(body.take_varint()?)),
         STAGE => ImportStep::Rollback(RollbackStep::Stage(decode_part(body)?)),
         COMMIT => ImportStep::Rollback(RollbackStep::Commit {
             id: body.take_varint()?,

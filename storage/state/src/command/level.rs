@@ -2,8 +2,9 @@
 //! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
+use crate::{ImportStep, MoveStep, TenantChange};
 use holdfast_auth::AuthChange;
-use holdfast_storage::level::{OLDEST_LEVEL, TEST_LEVEL, newest_level};
+use holdfast_storage::level::{OLDEST_LEVEL, TEST_LEVEL, TIMED_FORCED_ABORT_LEVEL, newest_level};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the
@@ -17,6 +18,11 @@ impl Command {
             {
                 TEST_LEVEL
             }
+            Command::Tenant(TenantChange::Move {
+                step: MoveStep::ForceOpen(_, Some(_)),
+                ..
+            })
+            | Command::Import(ImportStep::RaiseRevision(Some(_))) => TIMED_FORCED_ABORT_LEVEL,
             Command::Put(_)
             | Command::DeleteRange(_)
             | Command::Txn(_)

@@ -240,13 +240,19 @@ fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
         MoveStep::Open(_) => 11,
         MoveStep::Discard(_) => 12,
         MoveStep::Accept(_) => 13,
-        MoveStep::ForceOpen(_) => 14,
+        MoveStep::ForceOpen(_, None) => 14,
         MoveStep::Keep { .. } => 15,
+        MoveStep::ForceOpen(_, Some(_)) => 16,
     });
     match step {
         MoveStep::Start(new) => new.encode(out),
         MoveStep::Accept(risks) => out.put_u32_le(*risks),
-        MoveStep::ForceOpen(phase) => out.put_u8(*phase as u8),
+        MoveStep::ForceOpen(phase, unix_ms) => {
+            out.put_u8(*phase as u8);
+            if let Some(unix_ms) = unix_ms {
+                out.put_varint(*unix_ms);
+            }
+        }
         MoveStep::Keep { from, until } => {
             out.put_varint(*from);
             out.put_varint(*until);
@@ -263,6 +269,11 @@ fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
 }
 
 fn decode_move_step(body: &mut Bytes) -> Option<MoveStep> {
+    let take_phase = |body: &mut Bytes| {
+        MovePhase::ALL
+            .get(usize::from(body.take_u8().ok()?))
+            .copied()
+    };
     let take_record =
         |body: &mut Bytes| TenantRecord::from_bytes(body.take_blob().ok()?).map(Box::new);
     Some(match body.take_u8().ok()? {
@@ -279,7 +290,8 @@ fn decode_move_step(body: &mut Bytes) -> Option<MoveStep> {
         11 => MoveStep::Open(take_record(body)?),
         12 => MoveStep::Discard(body.take_varint().ok()?),
         13 => MoveStep::Accept(body.take_u32_le().ok()?),
-        14 => MoveStep::ForceOpen(*MovePhase::ALL.get(usize::from(body.take_u8().ok()?))?),
+        14 => MoveStep::ForceOpen(take_phase(body)?, None),
+        16 => MoveStep::ForceOpen(take_phase(body)?, Some(body.take_varint().ok()?)),
         15 => MoveStep::Keep {
             from: body.take_varint().ok()?,
             until: body.take_varint().ok()?,

@@ -32,7 +32,9 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::MemberKey { .. }
             | Command::Tenant(TenantChange::Purge { .. } | TenantChange::BeginTimeline(_))
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
-            | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision)
+            | Command::Import(
+                ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision(_)
+            )
             | Command::Verify(_)
     ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_for_administrator())
     {
@@ -92,7 +94,7 @@ pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Ref
             Command::RaiseAlarm(_)
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
-                | Command::Import(ImportStep::RaiseRevision)
+                | Command::Import(ImportStep::RaiseRevision(_))
                 // The alarm must not block a rollback: a tenant can raise it itself, and gets no
                 // backups until the rollback has ended.
                 | Command::Import(ImportStep::Rollback(

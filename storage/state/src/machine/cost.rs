@@ -144,9 +144,9 @@ fn base_cost(tenant: &Tenant, command: &Command) -> u64 {
     match command {
         Command::DeleteRange(_) => 0,
         Command::Auth(AuthChange::Batch(_) | AuthChange::Revoke(_) | AuthChange::Unrevoke(_))
-        | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision) => {
-            LONG_COST
-        }
+        | Command::Import(
+            ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision(_),
+        ) => LONG_COST,
         Command::Import(ImportStep::Rows { rows, through, .. }) => {
             // A step that completes a transaction (`through` is not 0) also writes the rows that
             // earlier steps have held back.

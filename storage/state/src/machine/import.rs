@@ -24,9 +24,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How far a forced abort of a move raises the revision. Clients may have seen revisions of the
-/// lost target, which must not be used again. This covers three hours of 100,000 writes a second,
-/// or a day of 10,000.
+/// How far a forced abort of a move raises the revision at format level 2, whose command has no
+/// time.
 const FORCED_REVISIONS: i64 = 1_000_000_000;
 
 /// What the step of an import returns instead of a [`CommandResponse`] of its own.
@@ -42,8 +41,12 @@ impl Executor {
             ImportStep::Fence { target, lifts } => self.fence(tenant, target, *lifts, now),
             ImportStep::Rollback(step) => self.roll_back(tenant, step, now),
             // An import can only continue with the revisions of its source.
-            ImportStep::RaiseRevision if tenant.serving.transfers().import.is_some() => Ok(()),
-            ImportStep::RaiseRevision => self.break_history(tenant, FORCED_REVISIONS),
+            ImportStep::RaiseRevision(_) if tenant.serving.transfers().import.is_some() => Ok(()),
+            ImportStep::RaiseRevision(None) => self.break_history(tenant, FORCED_REVISIONS),
+            ImportStep::RaiseRevision(Some(unix_ms)) => {
+                let last = self.revision(tenant);
+                self.break_history(tenant, crate::raised_revision(last, *unix_ms) - last)
+            }
             _ if tenant.serving.transfers().import.is_none() => {
                 Err(ImportError::NotImporting.into())
             }

@@ -13,6 +13,7 @@ use crate::tenant_registry::{
 use crate::tenant_state::index::Index;
 use crate::tenant_state::{Tenant, TenantState};
 use crate::transfer::import::{ImportSource, ImportStep};
+use crate::transfer::raised_revision::REVISION_STEP;
 use crate::transfer::reset::{ResetTenant, initial_users};
 use crate::watch::{AuthNotice, Message, PermissionChange};
 use holdfast_auth::{AuthChange, RecordChange, RequiredAccess, RequiredRole, Revocation};
@@ -39,12 +40,13 @@ impl Machine {
         let (id, record) = (applied.id, applied.record);
         match applied.effect {
             TenantEffect::None => self.update_tenant(id, &record, now),
-            TenantEffect::ForcedOpen => {
+            TenantEffect::ForcedOpen(unix_ms) => {
                 if let Some(tenant) = tenants
                     .get(id)
                     .filter(|_| !is_planted(Defect::ForcedOpenKeepsRevision))
                 {
-                    self.queue_effect(&tenant, &Command::Import(ImportStep::RaiseRevision));
+                    let step = ImportStep::RaiseRevision(unix_ms);
+                    self.queue_effect(&tenant, &Command::Import(step));
                 }
                 self.update_tenant(id, &record, now);
             }
@@ -146,7 +148,10 @@ impl Machine {
         last_revision: u64,
         revocations: &[Revocation],
     ) -> Result<TenantState, Refusal> {
-        let mut reset = ResetTenant::after(last_revision).map_err(Refusal::Auth)?;
+        // No tenant enters a cluster above this bound, and members can start far above it.
+        let last = i64::try_from(last_revision).unwrap_or(i64::MAX);
+        let revision = last.min(holdfast_storage::mvcc::REVISION_MAX / 2) + REVISION_STEP;
+        let mut reset = ResetTenant::at(revision).map_err(Refusal::Auth)?;
         for revocation in revocations {
             // A full list refuses the entries of users other than `root`, who no longer exist.
             let _ = reset

@@ -114,7 +114,9 @@ impl RequestKind {
             Command::Auth(_) => (Self::ChangeAccess, Self::ServerUpkeep),
             Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)
-            | Command::Import(ImportStep::RaiseRevision) => (Self::Administer, Self::ServerControl),
+            | Command::Import(ImportStep::RaiseRevision(_)) => {
+                (Self::Administer, Self::ServerControl)
+            }
             Command::Import(ImportStep::Fence { .. }) => (Self::Fence, Self::Fence),
             Command::Import(ImportStep::Rollback(step)) => match step {
                 RollbackStep::Stage(_) | RollbackStep::StageAccess { .. } => {

@@ -392,7 +392,7 @@ pub(crate) enum TenantEffect {
         revocations: Arc<[holdfast_auth::Revocation]>,
     },
     /// It serves again although another cluster may have served it, so its revision must rise.
-    ForcedOpen,
+    ForcedOpen(Option<u64>),
     /// Its contents must be removed.
     Purged,
     /// The limits of other tenants may have changed.

@@ -43,8 +43,9 @@ pub enum MoveStep {
     /// Add to [`Move::accepted_risks`].
     Accept(u32),
     /// Serve again with a higher revision, although the target may have opened. It has an effect
-    /// only in this phase, which is the one that the administrator has seen.
-    ForceOpen(MovePhase),
+    /// only in this phase, which is the one that the administrator has seen. The second field is the
+    /// time of [`crate::ImportStep::RaiseRevision`].
+    ForceOpen(MovePhase, Option<u64>),
     /// Change when the moved copy is removed, unless an administrator has changed that meanwhile.
     Keep {
         /// The present Unix time of the removal.
@@ -64,7 +65,7 @@ impl MoveStep {
                 | MoveStep::Abort(_)
                 | MoveStep::Reopen
                 | MoveStep::Accept(_)
-                | MoveStep::ForceOpen(_)
+                | MoveStep::ForceOpen(..)
         )
     }
 }
@@ -148,8 +149,8 @@ impl Registry {
                 let (before, mut record) = (record.move_phase(), TenantRecord::clone(record));
                 advance(&mut record, step);
                 let effect = match step {
-                    MoveStep::ForceOpen(_) if record.move_phase() != before => {
-                        TenantEffect::ForcedOpen
+                    MoveStep::ForceOpen(_, unix_ms) if record.move_phase() != before => {
+                        TenantEffect::ForcedOpen(*unix_ms)
                     }
                     _ => TenantEffect::None,
                 };
@@ -308,8 +309,8 @@ fn advance(record: &mut TenantRecord, step: &MoveStep) {
             (last.phase, last.reason) = (Aborted, reason.clone())
         }
         (MoveStep::Abort(reason), Fenced) => (last.phase, last.reason) = (Aborting, reason.clone()),
-        (MoveStep::Reopen | MoveStep::ForceOpen(Aborting), Aborting) => last.phase = Aborted,
-        (MoveStep::ForceOpen(Moved), Moved) if !is_planted(Defect::MovedCopyStaysClosed) => {
+        (MoveStep::Reopen | MoveStep::ForceOpen(Aborting, _), Aborting) => last.phase = Aborted,
+        (MoveStep::ForceOpen(Moved, _), Moved) if !is_planted(Defect::MovedCopyStaysClosed) => {
             (last.phase, record.purged_at) = (Aborted, None);
             "an administrator has opened the moved copy".clone_into(&mut last.reason);
         }

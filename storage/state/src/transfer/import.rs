@@ -60,8 +60,9 @@ pub enum ImportStep {
     Adopt,
     /// Ends the import of a move, with the held rows of [`crate::Export::final_steps`].
     AdoptAll,
-    /// Raises the revision and compacts there, as the effect of [`crate::MoveStep::ForceOpen`].
-    RaiseRevision,
+    /// Raises the revision and compacts there, as the effect of [`crate::MoveStep::ForceOpen`]. It
+    /// has the time for [`crate::raised_revision`], except at format level 2.
+    RaiseRevision(Option<u64>),
     /// On the source: set or lift the fence.
     Fence {
         /// Identifies the target. A fence for another target is neither replaced nor lifted.

@@ -2,6 +2,7 @@
 
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod raised_revision;
 pub(crate) mod reset;
 pub(crate) mod rollback;
 pub(crate) mod steps;

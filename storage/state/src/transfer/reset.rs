@@ -9,13 +9,7 @@ use crate::transfer::import::{ImportProgress, ImportSource};
 use crate::transfer::transfers::encode_progress;
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, AuthError, AuthState, ROOT, RecordChange};
-use holdfast_storage::mvcc::REVISION_MAX;
 use holdfast_storage::{RecordKind, TenantId};
-
-/// How far a reset raises the revision, so that no revision that a client has seen is used again.
-/// Other members may have served the tenant after the proposer stopped applying it. This covers
-/// over 100 days of 100,000 writes a second, or a thousand forced aborts of moves.
-const SKIPPED_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The contents of a tenant that awaits a rollback.
 pub struct ResetTenant {
@@ -31,17 +25,13 @@ impl ResetTenant {
         is_following: false,
     };
 
-    /// The contents that replace a tenant whose highest known revision is `last_revision`.
+    /// The contents that replace a tenant, at `revision`.
     ///
     /// # Errors
     /// [`AuthError`] if `root` cannot be created.
-    pub fn after(last_revision: u64) -> Result<ResetTenant, AuthError> {
-        // No tenant enters a cluster above this bound, and members can start far above it.
-        let last = i64::try_from(last_revision)
-            .unwrap_or(i64::MAX)
-            .min(REVISION_MAX / 2);
+    pub fn at(revision: i64) -> Result<ResetTenant, AuthError> {
         Ok(ResetTenant {
-            revision: last + SKIPPED_REVISIONS,
+            revision,
             auth: initial_users()?.0,
         })
     }

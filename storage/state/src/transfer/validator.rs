@@ -113,7 +113,7 @@ impl Validator {
             | ImportStep::Finish { .. }
             | ImportStep::Adopt
             | ImportStep::AdoptAll
-            | ImportStep::RaiseRevision
+            | ImportStep::RaiseRevision(_)
             | ImportStep::Fence { .. }
             | ImportStep::Rollback(_) => Ok(()),
         }

@@ -230,7 +230,7 @@ impl World {
             return;
         };
         let response = self.call(1 - side, inquiry(UID, &last)).ok();
-        let Ok((step, warns)) = forced_step(&last, response.as_ref()) else {
+        let Ok((step, warns)) = forced_step(&last, response.as_ref(), Some(0)) else {
             return;
         };
         self.require(

@@ -77,7 +77,7 @@ impl<W: Write + Seek> TenantStreamWriter<'_, W> {
     /// Writes an excluded tenant as if it had been reset. A restored cluster then keeps it closed,
     /// instead of forgetting it or serving it empty.
     fn add_reset_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
-        let reset = ResetTenant::after(stored_revision(view, id)?.unsigned_abs());
+        let reset = ResetTenant::at(stored_revision(view, id)?);
         for (key, value) in reset.map_err(io::Error::other)?.records(id) {
             self.add(Item {
                 tenant: id.0,

@@ -434,7 +434,8 @@ fn move_step() -> impl Strategy<Value = crate::MoveStep> {
                 MoveStep::Open(record),
                 MoveStep::Discard(number),
                 MoveStep::Accept(number as u32),
-                MoveStep::ForceOpen(MovePhase::ALL[phase]),
+                MoveStep::ForceOpen(MovePhase::ALL[phase], None),
+                MoveStep::ForceOpen(MovePhase::ALL[phase], Some(1 << 40)),
                 MoveStep::Keep {
                     from: number,
                     until: !number,
