@@ -15,18 +15,12 @@ pub enum Help {
 
 const ABOUT: &str = "Holdfast is a key-value store that speaks the etcd v3 API.";
 
-const USAGE: [(&str, &str); 5] = [
+const USAGE: [(&str, &str); 2] = [
     (
         "holdfast [--port PORT]",
         "quick start on localhost, with TLS; uses ./holdfast-data and ./holdfast-keys",
     ),
     ("holdfast FLAGS", "start a member; etcd's flags work"),
-    ("holdfast snapshot ...", "inspect or restore a snapshot"),
-    (
-        "holdfast backup ...",
-        "inspect or restore continuous backups",
-    ),
-    ("holdfast recover ...", "inspect a data directory"),
 ];
 
 const SOURCES: &str = "A setting can be a flag (--x=value, --x value or -x), a variable, or a key in the file \

@@ -39,7 +39,6 @@ mod image;
 mod issuer;
 mod key_source;
 mod log;
-pub mod offline;
 mod origin;
 mod print;
 mod profile;

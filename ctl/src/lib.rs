@@ -2,9 +2,8 @@
 //!
 //! Data flows in one direction: [`cli`] parses the command line and the environment into an
 //! invocation, `commands` turns it into requests, `holdfast-client` sends them, and
-//! [`output`] prints the responses. This crate must not know the server: it uses the wire types of
-//! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup`,
-//! and starts the server binary (`server_program`) for the commands of `holdfast_config::offline`.
+//! [`output`] prints the responses. Only `restore` and `recover status` use the crates of the
+//! server, to read backups and to write a data directory.
 
 mod access_file;
 mod advice;
@@ -22,7 +21,7 @@ mod new_files;
 pub mod output;
 mod part_file;
 mod refusal;
-mod server_program;
+mod restore;
 mod signals;
 mod terminal;
 pub mod txn;

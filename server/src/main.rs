@@ -7,7 +7,6 @@
 mod background;
 mod boot;
 mod calls;
-mod commands;
 mod gateway;
 mod grpc;
 mod lifecycle;
@@ -18,7 +17,7 @@ mod moves;
 mod security;
 mod v2;
 
-use holdfast_config::Outcome;
+use holdfast_config::{Help, Outcome};
 use holdfast_node::bootstrap::settings;
 use holdfast_node::version;
 use holdfast_runtime::terminal::escape_controls;
@@ -42,22 +41,15 @@ fn main() -> ExitCode {
         }
     };
     let width = holdfast_runtime::terminal::width_of(std::io::stdout());
-    match commands::run(program.as_ref(), &args, width) {
-        Some(Ok(text)) => return print_output(&escape_controls(text.as_bytes())),
-        Some(Err(error)) if args[0] == holdfast_config::offline::JSON_ARGUMENT => {
-            // The user has called `holdfastctl`, whose errors have this form.
-            let _ = writeln!(
-                std::io::stderr(),
-                "Error: {}",
-                escape_controls(error.trim_end().as_bytes())
-            );
+    match args.first().map(String::as_str) {
+        Some("help") => return print_output(&Help::Common.text(width)),
+        Some(word) if !word.starts_with('-') => {
+            print_error(&format!(
+                "'{word}' is not a valid flag. This program only starts a server. Clients, backups and restores use holdfastctl, as in \"holdfastctl get KEY\"."
+            ));
             return ExitCode::FAILURE;
         }
-        Some(Err(error)) => {
-            print_error(&error);
-            return ExitCode::FAILURE;
-        }
-        None => {}
+        _ => {}
     }
     if settings::prints_unit_settings(&args) {
         args.extend(settings::unit_flag());

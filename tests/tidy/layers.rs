@@ -13,7 +13,8 @@ const LAYERS: &[&[&str]] = &[
     &["auth"],
     &["storage"],
     &["cluster"],
-    &["server", "ctl", "operator"],
+    &["server"],
+    &["ctl", "operator"],
     &["tests"],
 ];
 
@@ -55,10 +56,10 @@ const ARROWS: &[&str] = &[
     "login: auth certs config doubles peer runtime state storage",
     "node: api audit auth backup certs client config connections consensus kms login peer proto \
      replica runtime state storage",
-    "server: api audit auth backup certs client config connections consensus doubles kms login \
-     node peer proto replica runtime state storage",
+    "server: api audit auth backup certs config connections consensus doubles login node peer \
+     proto replica runtime state storage",
     // ctl/
-    "ctl: audit backup certs client config proto runtime",
+    "ctl: audit auth backup certs client config node proto replica runtime state storage",
     // operator/
     "operator: backup certs client proto runtime",
     // tests/

@@ -214,7 +214,7 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
         ),
         "awaiting_rollback" => (
             "The tenant has no data, and is not served. Its root restores the backup:",
-            "holdfastctl tenant rollback --help",
+            "holdfastctl restore tenant --help",
         ),
         "fenced_for_move" => (
             "The tenant is not served. This shows what its move waits for:",

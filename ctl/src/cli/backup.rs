@@ -1,21 +1,10 @@
 //! Commands for snapshots, continuous backups and recovery.
-//!
-//! The flags that the server binary also takes are defined in `holdfast_config::offline`.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, Subcommand};
-pub(crate) use holdfast_config::offline::BackupCommand;
-use holdfast_config::offline::{ArchiveArgs, RestoreArgs, SnapshotArgs};
 
-use super::migrate::RetryArgs;
-
-#[derive(Args)]
-pub(crate) struct ServerProgram {
-    /// Path of the server binary; default: holdfast in the directory of this program.
-    #[arg(long, value_name = "FILE", global = true, default_value_t)]
-    pub(crate) holdfast: String,
-}
+use super::restore::{ArchiveArgs, RestoreClusterArgs, SelectionArgs, SourceArgs};
 
 #[derive(Subcommand)]
 pub(crate) enum SnapshotCommand {
@@ -33,92 +22,43 @@ pub(crate) enum SnapshotCommand {
     ///
     /// With -w simple: hash, revision, total keys, total size, version. Other tenants are only
     /// listed, on standard error or in the JSON. `snapshot verify` checks them.
-    Status {
-        file: OsString,
-        /// Ignored: this command needs no server binary.
-        #[arg(long, value_name = "FILE")]
-        holdfast: Option<String>,
-    },
+    Status { file: OsString },
     /// Check that a snapshot file can be restored, and describe it.
-    ///
-    /// The data directory of an etcd that has shut down can be named instead.
-    Verify {
+    #[command(mut_arg("file", |file| file.required(true)))]
+    Verify(SelectionArgs),
+    /// The same as `restore cluster` with a file, for scripts that were written for etcd.
+    #[command(mut_arg("file", |file| file.required(true)))]
+    Restore(Box<RestoreClusterArgs>),
+}
+
+#[derive(Subcommand)]
+pub(crate) enum BackupCommand {
+    /// List the timelines, with the revisions and times of their tenants.
+    List {
         #[command(flatten)]
-        snapshot: SnapshotArgs,
-        #[command(flatten)]
-        server: ServerProgram,
+        archive: ArchiveArgs,
+        /// Only this tenant, by name or UID; default: all.
+        #[arg(long, value_name = "NAME")]
+        tenant: Option<String>,
     },
-    /// Create a member's data directory from a snapshot file: keys, leases, users and roles.
+    /// Download and check all that a restore with the same flags would need.
+    Verify(SelectionArgs),
+    /// Write one tenant of a backup as a plain snapshot, which etcd reads, too.
     ///
-    /// The restored members form a new cluster. Run this once for each member, with the same file.
-    /// It reads the member's settings, and the member must then start with the same ones. A
-    /// damaged file leaves nothing. It can be of Holdfast or of etcd 3.4 and later, or be the data
-    /// directory of an etcd that has shut down.
-    ///
-    /// With --to-tenant, it fills a new tenant of a running cluster instead.
-    Restore(SnapshotRestoreArgs),
+    /// Give that file to the tenant's owner, instead of the backup key.
+    Export(ExportArgs),
 }
 
-#[derive(Args)]
-pub(crate) struct SnapshotRestoreArgs {
+#[derive(Args, Clone)]
+pub(crate) struct ExportArgs {
     #[command(flatten)]
-    pub(crate) restore: RestoreArgs,
-    /// Restore into this new tenant of the running cluster, with its root's credentials.
-    #[arg(long, conflicts_with_all = ["restore_time", "ignore_other_restores"])]
-    pub(crate) to_tenant: Option<String>,
-    /// Do not add the revocations of the backup to those of the tenant.
-    #[arg(long, requires = "to_tenant")]
-    pub(crate) without_revocations: bool,
-    #[command(flatten)]
-    pub(crate) retry: RetryArgs,
-    #[command(flatten)]
-    pub(crate) server: ServerProgram,
-}
-
-#[derive(Args)]
-pub(crate) struct BackupArgs {
-    #[command(flatten)]
-    pub(crate) archive: ArchiveArgs,
-    #[command(flatten)]
-    pub(crate) server: ServerProgram,
-    #[command(subcommand)]
-    pub(crate) command: BackupCommand,
-}
-
-#[derive(Args)]
-pub(crate) struct RollbackArgs {
-    pub(crate) name: String,
-    /// A snapshot of the tenant, or of the platform.
+    pub(crate) source: SourceArgs,
+    /// The tenant, by name or UID; default: the only one.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) tenant: Option<String>,
+    /// The file to create.
     #[arg(long, value_name = "FILE")]
-    pub(crate) snapshot: Option<String>,
-    /// The server's --backup-url; needs --at or --revision, except after `tenant reset`.
-    #[arg(long)]
-    pub(crate) backup_url: Option<String>,
-    /// The server's --backup-key-file.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) backup_key_file: Option<String>,
-    /// The server's --backup-key, or recovery:FILE.
-    #[arg(long, value_name = "SOURCE")]
-    pub(crate) backup_key: Option<String>,
-    /// The state at this second, such as 2026-01-31T23:59:59Z.
-    #[arg(long)]
-    pub(crate) at: Option<String>,
-    /// The state at this revision.
-    #[arg(long)]
-    pub(crate) revision: Option<i64>,
-    /// The id of a timeline from `backup list`, unless the newest one continues all others.
-    #[arg(long)]
-    pub(crate) timeline: Option<String>,
-    /// In the same atomic step, replace all issuers, and all users and roles but root.
-    #[arg(long)]
-    pub(crate) with_users: bool,
-    /// Do not add the revocations of the backup to those of the tenant.
-    #[arg(long)]
-    pub(crate) without_revocations: bool,
-    #[command(flatten)]
-    pub(crate) retry: RetryArgs,
-    #[command(flatten)]
-    pub(crate) server: ServerProgram,
+    pub(crate) output: PathBuf,
 }
 
 #[derive(Subcommand)]
@@ -141,7 +81,5 @@ pub(crate) enum RecoverCommand {
         /// The member's data directory.
         #[arg(long, value_name = "DIR", default_value_t)]
         data_dir: String,
-        #[command(flatten)]
-        server: ServerProgram,
     },
 }

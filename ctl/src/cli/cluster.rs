@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::backup::ServerProgram;
 use super::pflag::ignored_arguments;
 use crate::go_syntax::parse_duration;
 
@@ -133,8 +132,9 @@ pub(crate) struct DevClusterArgs {
     /// Only write the directory, for scripts that start and stop the members themselves.
     #[arg(long, conflicts_with = "samples")]
     pub(crate) no_start: bool,
-    #[command(flatten)]
-    pub(crate) server: ServerProgram,
+    /// Path of the server binary; default: holdfast in the directory of this program.
+    #[arg(long, value_name = "FILE", default_value_t)]
+    pub(crate) holdfast: String,
 }
 
 #[derive(Subcommand)]

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use super::{
     access, audit, backup, cert, cluster, global_args::GlobalArgs, keys, migrate,
-    pflag::ignored_arguments, tenant,
+    pflag::ignored_arguments, restore, tenant,
 };
 
 const ENVIRONMENT: &str = "\
@@ -202,10 +202,17 @@ pub(crate) enum Command {
     /// Save, check and restore snapshots of Holdfast and etcd.
     #[command(subcommand)]
     Snapshot(backup::SnapshotCommand),
-    /// List, check and restore the backups that a server uploads to --backup-url.
+    /// List, check and export the backups that a server uploads to --backup-url.
     ///
     /// No server needs to run. Credentials come from the variables AWS_*, AZURE_* or GOOGLE_*.
-    Backup(backup::BackupArgs),
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Restore one tenant, a whole cluster, or the tenants of a lost site.
+    ///
+    /// Each reads a snapshot file or the archive at --backup-url, and describes it before it changes
+    /// anything.
+    #[command(subcommand)]
+    Restore(restore::RestoreCommand),
     /// Move a running etcd, or a tenant, into a new tenant or cluster, with the same revisions.
     ///
     /// The global flags name the target, with the credentials of its root. The source needs root,

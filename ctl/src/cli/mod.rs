@@ -19,6 +19,7 @@ mod keys;
 mod migrate;
 mod pflag;
 mod reference;
+mod restore;
 mod tenant;
 
 use std::ffi::OsString;
@@ -33,7 +34,7 @@ use crate::Failure;
 
 pub(crate) use self::{
     access::*, audit::*, backup::*, cert::*, cluster::*, command::Command, keys::*, migrate::*,
-    pflag::parse_words, tenant::*,
+    pflag::parse_words, restore::*, tenant::*,
 };
 pub use globals::{Globals, TlsFiles};
 pub use holdfast_client::Credentials;
@@ -177,8 +178,8 @@ mod tests {
         let Command::Snapshot(SnapshotCommand::Restore(args)) = command else {
             panic!("no restore")
         };
-        assert_eq!(args.restore.member.data_dir.unwrap(), "get");
-        assert_eq!(args.restore.snapshot.file.as_os_str(), "F");
+        assert_eq!(args.member.data_dir.unwrap(), "get");
+        assert_eq!(args.selection.source.file.unwrap().as_os_str(), "F");
         let invocation = run(&["endpoint", "--cluster", "health"], &[]).unwrap();
         assert!(matches!(
             invocation.command,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::{audit::TenantAuditArgs, backup::RollbackArgs};
+use super::audit::TenantAuditArgs;
 use crate::go_syntax::{parse_duration, parse_duration_nanos};
 
 #[derive(Subcommand)]
@@ -100,14 +100,15 @@ pub(crate) enum TenantCommand {
     ///
     /// This cannot be undone, so verify the backup first. It is refused while a member may have a
     /// good copy. Name, UID, CAs, limits and revocations stay. The tenant serves nothing until its
-    /// root runs `tenant rollback --with-users`.
+    /// root runs `restore tenant --with-users`.
     Reset {
         #[arg(value_parser = tenant_name)]
         name: String,
         /// The revision of its newest backup, if the member knows none.
         #[arg(long, value_name = "REVISION")]
         last_revision: Option<u64>,
-        /// Reset it even without a continuous backup, or if --quarantine-tenants holds an intact copy.
+        /// Reset it even without a continuous backup, or if --quarantine-tenants holds an intact
+        /// copy.
         #[arg(long)]
         force: bool,
     },
@@ -116,11 +117,6 @@ pub(crate) enum TenantCommand {
         #[arg(value_parser = tenant_name)]
         name: String,
     },
-    /// Replace all keys of your own tenant by those of a backup.
-    ///
-    /// Only the tenant's administrators can do this. The revision rises, all leases end, and
-    /// watchers must list again. An interruption leaves the old or the new keys.
-    Rollback(RollbackArgs),
     /// Refuse requests of a tenant until `tenant resume`.
     Suspend {
         #[arg(value_parser = tenant_name)]

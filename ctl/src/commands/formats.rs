@@ -4,7 +4,7 @@ use crate::{
     Failure,
     cli::{
         AuthCommand, BackupCommand, CertCommand, Command, MemberCommand, RoleCommand,
-        SnapshotCommand, TenantCommand, TokenKeyCommand, UserCommand,
+        SnapshotCommand, TokenKeyCommand, UserCommand,
     },
     output::{self, Format},
 };
@@ -34,7 +34,7 @@ fn has_fields(command: &Command) -> bool {
         | Command::Backup(_)
         | Command::Migrate(_)
         | Command::MoveLeader { .. }
-        | Command::Tenant(TenantCommand::Rollback(_))
+        | Command::Restore(_)
         | Command::Profile(_)
         | Command::Upgrade(_)
         | Command::Encryption(_)
@@ -65,8 +65,8 @@ fn has_table(command: &Command) -> bool {
         | Command::Upgrade(_)
         | Command::Status
         | Command::TokenKey(TokenKeyCommand::List) => true,
-        Command::Tenant(command) => !matches!(command, TenantCommand::Rollback(_)),
-        Command::Backup(args) => matches!(args.command, BackupCommand::List),
+        Command::Tenant(_) => true,
+        Command::Backup(command) => matches!(command, BackupCommand::List { .. }),
         Command::Cert(command) => is_for_tenant(command),
         _ => false,
     }

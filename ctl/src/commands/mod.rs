@@ -4,7 +4,6 @@ mod access;
 mod access_query;
 mod audit;
 mod auth;
-mod backup;
 mod cert;
 mod check_perf;
 mod console;
@@ -45,15 +44,16 @@ pub(crate) use self::lock::{START_WHEN_ARMED, start_when_armed, watchdog};
 use crate::{
     Exit, Failure,
     cli::{
-        AlarmCommand, CertCommand, CheckCommand, Command, DiscoveryCommand, EncryptionCommand,
-        Globals, Invocation, MigrateArgs, MigrateCommand, ProfileCommand, RecoverCommand,
-        SnapshotCommand, TenantCommand, TokenKeyCommand,
+        AlarmCommand, BackupCommand, CertCommand, CheckCommand, Command, DiscoveryCommand,
+        EncryptionCommand, Globals, Invocation, MigrateArgs, MigrateCommand, ProfileCommand,
+        RecoverCommand, RestoreCommand, SnapshotCommand, TenantCommand, TokenKeyCommand,
     },
     connect::Client,
     dev_cluster,
     go_syntax::quote,
     import,
     output::{self, CommandOutput, Format, Style},
+    restore,
 };
 
 /// The context of a running command.
@@ -165,17 +165,26 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
                 file,
                 exclude_damaged,
             } => snapshot::save(&context()?, file.as_ref(), exclude_damaged.as_deref()).await,
-            SnapshotCommand::Status { file, .. } => backup::status(file.as_ref(), style),
-            SnapshotCommand::Verify { snapshot, server } => backup::verify(snapshot, server).await,
-            SnapshotCommand::Restore(args) => backup::restore(globals, args).await,
+            SnapshotCommand::Status { file } => snapshot::status(file.as_ref(), style),
+            SnapshotCommand::Verify(args) => restore::verify(args).await,
+            SnapshotCommand::Restore(args) => restore::cluster(args).await,
         },
-        Command::Backup(args) => backup::run_archive_command(args, style).await,
+        Command::Backup(command) => match command {
+            BackupCommand::List { archive, tenant } => {
+                restore::list(archive, tenant.as_deref(), style.format == Format::Json).await
+            }
+            BackupCommand::Verify(args) => restore::verify(args).await,
+            BackupCommand::Export(args) => restore::export(args).await,
+        },
+        Command::Restore(command) => match command {
+            RestoreCommand::Tenant(args) => Box::pin(restore::tenant(globals, args)).await,
+            RestoreCommand::Cluster(args) => restore::cluster(args).await,
+            RestoreCommand::Site(args) => restore::site(globals, args).await,
+        },
         Command::Migrate(args) => Box::pin(migrate(globals, args, style)).await,
         Command::MakeMirror(args) => Box::pin(mirror::run(&context()?, args)).await,
         Command::Recover(RecoverCommand::Root { data_dir }) => recover::root(data_dir).await,
-        Command::Recover(RecoverCommand::Status { data_dir, server }) => {
-            recover::status(data_dir, server).await
-        }
+        Command::Recover(RecoverCommand::Status { data_dir }) => recover::status(data_dir),
     }
 }
 

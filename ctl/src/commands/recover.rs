@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_config::offline::{OfflineCommand, RecoverAction};
+use holdfast_storage::{LogPosition, datadir::DataDir, disk::RealDisk, log::RaftLog};
 use tokio::{net::UnixStream, time::sleep};
 
 use super::bad_arguments;
-use crate::{Exit, Failure, cli::ServerProgram, output, server_program};
+use crate::{Exit, Failure, output};
 
 /// Timeout for the server to open the socket. It looks for requests every second.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,14 +62,24 @@ pub(super) async fn root(folder: &str) -> Result<(), Failure> {
 }
 
 /// Prints the identity of a stopped member and the end of its log.
-pub(super) async fn status(folder: &str, server: &ServerProgram) -> Result<(), Failure> {
+pub(super) fn status(folder: &str) -> Result<(), Failure> {
     if folder.is_empty() {
         return bad_arguments("recover status needs --data-dir");
     }
-    let status = RecoverAction::Status {
-        data_dir: folder.into(),
-    };
-    server_program::run(server, &OfflineCommand::Recover(status), None).await
+    let text = describe_member(folder.as_ref());
+    let text = text.map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    output::write_stdout(holdfast_runtime::terminal::escape_controls(text.as_bytes()).as_bytes())
+}
+
+fn describe_member(folder: &Path) -> Result<String, Box<dyn std::error::Error>> {
+    let (identity, path) = DataDir::inspect(folder)?;
+    let disk = RealDisk::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let LogPosition { term, index } = RaftLog::end_of(&disk)?;
+    // The same field names as in the server's log.
+    Ok(format!(
+        "name: {}\nmember: {:x}\ncluster: {:x}\nlast_term: {term}\nlast_index: {index}\n",
+        identity.name, identity.member_id, identity.cluster_id
+    ))
 }
 
 fn socket_instructions(socket: &Path) -> String {

@@ -1,9 +1,10 @@
-//! `snapshot save`: streams a member's snapshot into a file.
+//! `snapshot save` streams a member's snapshot into a file, and `snapshot status` describes one.
 
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
 use holdfast_proto::EXCLUDE_DAMAGED_HEADER;
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use holdfast_runtime::terminal::escape_controls;
 use tonic::{Request, Status, Streaming, metadata::AsciiMetadataValue};
 
 use super::Context;
@@ -11,11 +12,24 @@ use crate::{
     Exit, Failure,
     connect::Link,
     failure::{DEADLINE, status_text},
-    output,
+    output::{self, CommandOutput, Format, SnapshotSummary, Style},
     part_file::PartFile,
     refusal,
     signals::until_interrupted,
 };
+
+pub(super) fn status(file: &Path, style: Style) -> Result<(), Failure> {
+    let mut summary = SnapshotSummary::read(file)
+        .map_err(|error| Failure::new(Exit::Error, format!("{}: {error}", file.display())))?;
+    // The file is untrusted input.
+    summary.version = output::printable(&summary.version);
+    output::show(style, CommandOutput::Backup(&summary))?;
+    // Scripts for etcd parse the standard output.
+    if style.format != Format::Json {
+        output::write_stderr(escape_controls(summary.tenant_lines().as_bytes()).as_bytes());
+    }
+    Ok(())
+}
 
 pub(super) async fn save(
     context: &Context<'_>,

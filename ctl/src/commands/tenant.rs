@@ -23,7 +23,6 @@ use crate::{
     cli::{TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits, TenantUpdateArgs},
     connect::{Link, Retry},
     go_syntax::quote,
-    import,
     output::{self, CommandOutput, utc_text},
     shell,
 };
@@ -50,9 +49,6 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
         TenantCommand::Resume { name } => {
             let message = format!("Tenant {name} resumed\n");
             set_mode(context, name, TenantMode::Active, message).await
-        }
-        TenantCommand::Rollback(args) => {
-            Box::pin(import::rollback(context.client.globals(), args)).await
         }
         TenantCommand::Reset {
             name,
@@ -332,7 +328,7 @@ async fn reset(
     };
     let response = context.client.tenant_reset(&request).await?;
     let message = format!(
-        "Tenant {name} reset\nIt serves again when its root has run `holdfastctl tenant rollback \
+        "Tenant {name} reset\nIt serves again when its root has run `holdfastctl restore tenant \
          {name} --with-users` with a backup\n"
     );
     show(context, response.tenant, &message)

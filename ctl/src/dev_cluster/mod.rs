@@ -8,6 +8,7 @@ mod banner;
 mod plan;
 mod process;
 mod samples;
+mod server_program;
 
 use std::{
     ffi::OsString,
@@ -37,7 +38,7 @@ use crate::{
     Exit, Failure,
     cli::{DevClusterArgs, Globals},
     connect::Client,
-    output, server_program, shell,
+    output, shell,
     signals::Signals,
 };
 
@@ -56,7 +57,7 @@ const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a cluster until a signal arrives or the last member exits.
 pub(crate) async fn run(args: &DevClusterArgs) -> Result<(), Failure> {
-    let program = server_program::find(&args.server.holdfast)?;
+    let program = server_program::find(&args.holdfast)?;
     let mut signals = Signals::new()?;
     let files = ClusterDirectory::open(args)?;
     let (access, flags) = files.prepare()?;

@@ -18,10 +18,12 @@ const QUEUED_CHUNKS: usize = 8;
 
 /// Verifies a snapshot. Rows that its compaction had yet to remove are left out, so that all
 /// snapshots with that compaction have the same history.
-pub(super) async fn open(path: &Path, check: HashCheck) -> Result<Backup, Failure> {
+pub(super) async fn open(path: &Path) -> Result<Backup, Failure> {
     let owned = path.to_owned();
     let opened = spawn_blocking(move || {
-        let mut backup = with_progress("verifying", |p| Backup::open(&owned, check, p))?;
+        let mut backup = with_progress("verifying", |p| {
+            Backup::open(&owned, HashCheck::Required, p)
+        })?;
         backup.leave_out_compacted_rows()?;
         Ok(backup)
     });
@@ -65,13 +67,11 @@ pub(super) async fn begin(
     Ok(())
 }
 
-/// Sends all rows that the target lacks. With `keeps_writers`, each row names the user who wrote
-/// it, so the target must already have those users.
+/// Sends all rows that the target lacks.
 pub(super) async fn copy(
     target: &ImportClient<'_>,
     backup: &Arc<Backup>,
     map: &KeyMap,
-    keeps_writers: bool,
 ) -> Result<(), Failure> {
     let (revision, compacted) = backup.contents.revisions();
     let status = target.status().await?;
@@ -85,9 +85,7 @@ pub(super) async fn copy(
     let (chunks, mut received) = mpsc::channel(QUEUED_CHUNKS);
     let (backup, map, after) = (backup.clone(), map.clone(), status.revision);
     let reading = spawn_blocking(move || {
-        with_progress("copying", |p| {
-            read(&backup, p, &map, after, keeps_writers, &chunks)
-        })
+        with_progress("copying", |p| read(&backup, p, &map, after, &chunks))
     });
     let mut sender = RowSender::new(target, &status, after);
     while let Some(chunk) = received.recv().await {
@@ -102,7 +100,7 @@ pub(super) async fn copy(
 }
 
 /// Lets the target's clients read, and compacts it.
-pub(super) async fn follow(target: &ImportClient<'_>, compacted: i64) -> Result<(), Failure> {
+pub(crate) async fn follow(target: &ImportClient<'_>, compacted: i64) -> Result<(), Failure> {
     let request = ImportFollowRequest { compacted };
     let sent = target.try_call(|link| async move { link.import().import_follow(request).await });
     match sent.await? {
@@ -119,7 +117,6 @@ fn read(
     progress: &Progress,
     map: &KeyMap,
     after: i64,
-    keeps_writers: bool,
     chunks: &mpsc::Sender<Vec<ImportRow>>,
 ) -> Result<(), BackupError> {
     let send = |chunk| {
@@ -133,8 +130,6 @@ fn read(
             return Ok(());
         };
         bytes += size_of::<ImportRow>() + key.len() + row.value.len();
-        let writer = if keeps_writers { row.writer } else { 0 };
-        let (writer_name, writer) = backup.contents.imported_writer(writer);
         chunk.push(ImportRow {
             revision: row.revision.main,
             sub: row.revision.sub,
@@ -144,8 +139,7 @@ fn read(
             create_revision: row.create_revision,
             version: row.version,
             lease: row.lease,
-            writer_name,
-            writer,
+            ..ImportRow::default()
         });
         if bytes < CHUNK_BYTES {
             return Ok(());

@@ -103,7 +103,7 @@ pub(super) fn observation_time(lease: &LeaseTimes, observe: Duration) -> Duratio
 
 /// Creates the leases, and opens the target for writes. Returns its last imported revision, unless
 /// an earlier attempt had ended the import.
-pub(super) async fn finish_with(
+pub(crate) async fn finish_with(
     target: &ImportClient<'_>,
     leases: &[LeaseTimes],
 ) -> Result<Option<i64>, Failure> {
@@ -122,7 +122,7 @@ pub(super) async fn finish_with(
     }
 }
 
-pub(super) fn request(leases: &[LeaseTimes]) -> ImportLeasesRequest {
+pub(crate) fn request(leases: &[LeaseTimes]) -> ImportLeasesRequest {
     ImportLeasesRequest {
         ids: leases.iter().map(|lease| lease.id).collect(),
         ttl_seconds: leases.iter().map(|lease| lease.ttl_seconds).collect(),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_backup::file::{Backup, HashCheck};
+use holdfast_backup::file::Backup;
 use holdfast_client::Outcome;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
@@ -127,7 +127,7 @@ impl<'a> Migration<'a> {
                 Err(status) => return Err(self.source.refused(&status)),
             }
         }
-        copy::open(&path, HashCheck::Required).await
+        copy::open(&path).await
     }
 
     /// Copies the users and roles of a snapshot. This is skipped if only one prefix is imported,
@@ -176,7 +176,7 @@ impl<'a> Migration<'a> {
         let path = state.snapshot_path();
         // The source may have compacted since, so only the same snapshot is sure to fit.
         let backup = if status.phase() == ImportPhase::Copying && path.exists() {
-            copy::open(&path, HashCheck::Required).await?
+            copy::open(&path).await?
         } else {
             print_line(format!(
                 "Saving a snapshot of the source to {}.",
@@ -193,7 +193,7 @@ impl<'a> Migration<'a> {
         let (revision, compacted) = backup.contents.revisions();
         print_line(format!("Copying the history up to revision {revision}."))?;
         copy::begin(&self.target, &self.source_id, &backup).await?;
-        copy::copy(&self.target, &backup, &self.map, false).await?;
+        copy::copy(&self.target, &backup, &self.map).await?;
         self.copy_users(&backup, state).await?;
         copy::follow(&self.target, compacted).await?;
         print_line(format!(

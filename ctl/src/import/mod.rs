@@ -1,5 +1,5 @@
-//! Fills a new tenant with the keys of an etcd or of a snapshot, with their revisions: the commands
-//! `migrate` and `snapshot restore --to-tenant` (`docs/operations/migrate-from-etcd.md`).
+//! `migrate`: fills a new tenant with the keys of a running etcd, with their revisions
+//! (`docs/operations/migrate-from-etcd.md`). `restore tenant` shares its client and its checks.
 //!
 //! A migration copies the history from a snapshot (`copy`), and then follows the source's changes
 //! with a watch (`follow`). To finish, it compares both sides (`compare`), stops the source's
@@ -9,27 +9,23 @@
 //! step can be repeated after an interruption, and several processes can feed the same import.
 
 mod compare;
-mod copy;
+pub(crate) mod copy;
 mod fence;
 mod finish;
 mod follow;
 mod keys;
-mod leases;
+pub(crate) mod leases;
 mod migrate;
-mod preflight;
-mod restore;
-mod rollback;
-mod rows;
-mod side;
+pub(crate) mod preflight;
+pub(crate) mod rows;
+pub(crate) mod side;
 mod state;
 mod status;
-mod users;
+pub(crate) mod users;
 
 pub(crate) use fence::unfence;
 pub(crate) use finish::finish;
 pub(crate) use migrate::start;
-pub(crate) use restore::restore;
-pub(crate) use rollback::rollback;
 pub(crate) use status::status;
 
 use crate::{Exit, Failure, output};

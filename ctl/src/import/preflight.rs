@@ -19,16 +19,16 @@ use crate::{
 /// The lowest value of each limit that permits the data, by the names in the target's status.
 /// A name that begins with `--` is a flag of the server; the others are limits of the tenant.
 #[derive(Default)]
-pub(super) struct RequiredLimits(BTreeMap<&'static str, u64>);
+pub(crate) struct RequiredLimits(BTreeMap<&'static str, u64>);
 
 impl RequiredLimits {
-    pub(super) fn require(&mut self, limit: &'static str, value: usize) {
+    pub(crate) fn require(&mut self, limit: &'static str, value: usize) {
         let needed = self.0.entry(limit).or_default();
         *needed = (value as u64).max(*needed);
     }
 
     /// Counts a row, and returns its size.
-    pub(super) fn add_row(&mut self, key_bytes: usize, value_bytes: usize) -> u64 {
+    pub(crate) fn add_row(&mut self, key_bytes: usize, value_bytes: usize) -> u64 {
         self.require("--max-request-bytes", key_bytes + value_bytes);
         let bytes = (key_bytes + value_bytes) as u64 + ROW_OVERHEAD_BYTES;
         // The size must stay below the quota.
@@ -37,7 +37,7 @@ impl RequiredLimits {
     }
 
     /// Counts the lease of each key that exists; 0 is none.
-    pub(super) fn add_leases(&mut self, of_keys: impl Iterator<Item = i64>) {
+    pub(crate) fn add_leases(&mut self, of_keys: impl Iterator<Item = i64>) {
         let mut keys = HashMap::<i64, usize>::new();
         for lease in of_keys.filter(|lease| *lease != 0) {
             *keys.entry(lease).or_default() += 1;
@@ -48,7 +48,7 @@ impl RequiredLimits {
     }
 
     /// A sentence for each limit that is too low.
-    pub(super) fn unmet(&self, target: &ImportStatusResponse) -> Vec<String> {
+    pub(crate) fn unmet(&self, target: &ImportStatusResponse) -> Vec<String> {
         let unmet = self.0.iter().filter_map(|(name, needed)| {
             let limit_value = target
                 .limits
@@ -63,7 +63,7 @@ impl RequiredLimits {
 }
 
 /// Fails with all problems, if there are any.
-pub(super) fn report(problems: &[String]) -> Result<(), Failure> {
+pub(crate) fn report(problems: &[String]) -> Result<(), Failure> {
     match problems {
         [] => Ok(()),
         _ => Err(failed(format!(

@@ -10,9 +10,9 @@ use super::side::ImportClient;
 use crate::Failure;
 
 /// Larger requests would delay the writes of other tenants.
-pub(super) const BATCH_BYTES: u64 = 512 << 10;
+pub(crate) const BATCH_BYTES: u64 = 512 << 10;
 /// The server accepts 4,096, but applies a shorter request without a queue.
-pub(super) const BATCH_ROWS: usize = 999;
+pub(crate) const BATCH_ROWS: usize = 999;
 
 /// A revision, and the index of a row within that revision's transaction. The index `u32::MAX`
 /// stands for the end of the transaction.
@@ -25,7 +25,7 @@ struct Batch {
 }
 
 /// Collects rows into requests. A transaction is split only if it does not fit into one request.
-pub(super) struct RowSender<'a> {
+pub(crate) struct RowSender<'a> {
     target: &'a ImportClient<'a>,
     batch_bytes: usize,
     /// The position of the last row that the target has.
@@ -41,7 +41,7 @@ pub(super) struct RowSender<'a> {
 
 impl<'a> RowSender<'a> {
     /// Continues after `revision`, which the target has.
-    pub(super) fn new(
+    pub(crate) fn new(
         target: &'a ImportClient<'a>,
         status: &ImportStatusResponse,
         revision: i64,
@@ -83,7 +83,7 @@ impl<'a> RowSender<'a> {
     }
 
     /// Notes that all rows up to `revision` were added.
-    pub(super) async fn complete(&mut self, revision: i64) -> Result<(), Failure> {
+    pub(crate) async fn complete(&mut self, revision: i64) -> Result<(), Failure> {
         if !self.fits(
             &self.complete,
             self.current.encoded.len(),
@@ -98,7 +98,7 @@ impl<'a> RowSender<'a> {
     }
 
     /// Sends the complete transactions.
-    pub(super) async fn flush(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn flush(&mut self) -> Result<(), Failure> {
         let end = (self.through, u32::MAX);
         if end > self.sent {
             let batch = take(&mut self.complete);

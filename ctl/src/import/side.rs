@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client of the source or of the target. It retries requests until `retry_timeout`.
-pub(super) struct ImportClient<'a> {
+pub(crate) struct ImportClient<'a> {
     /// "source" or "target".
     name: &'static str,
     globals: &'a Globals,
@@ -43,7 +43,7 @@ pub(super) struct RetryState {
 
 impl<'a> ImportClient<'a> {
     /// Connects. Unlike later requests, this fails if no endpoint answers within the dial timeout.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         name: &'static str,
         globals: &'a Globals,
         retry: &RetryArgs,
@@ -63,7 +63,7 @@ impl<'a> ImportClient<'a> {
     }
 
     /// Sends a request that can be repeated.
-    pub(super) async fn call<T, R>(&self, request: impl Fn(Link) -> R) -> Result<T, Failure>
+    pub(crate) async fn call<T, R>(&self, request: impl Fn(Link) -> R) -> Result<T, Failure>
     where
         R: Future<Output = Result<Response<T>, Status>>,
     {
@@ -135,8 +135,8 @@ impl<'a> ImportClient<'a> {
     }
 
     /// The status of the target's import. Fails if the credentials are of another tenant than
-    /// `wanted`, the value of `--to-tenant`.
-    pub(super) async fn checked_status(
+    /// `wanted`, unless that is empty.
+    pub(crate) async fn checked_status(
         &self,
         wanted: &str,
     ) -> Result<ImportStatusResponse, Failure> {
@@ -168,7 +168,7 @@ impl<'a> ImportClient<'a> {
         self.globals
     }
 
-    pub(super) async fn status(&self) -> Result<ImportStatusResponse, Failure> {
+    pub(crate) async fn status(&self) -> Result<ImportStatusResponse, Failure> {
         self.call(|link| async move { link.import().import_status(ImportStatusRequest {}).await })
             .await
     }

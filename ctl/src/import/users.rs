@@ -101,19 +101,6 @@ pub(super) async fn names(side: &ImportClient<'_>) -> Result<ImportedNames, Fail
     })
 }
 
-/// The users with the role root.
-pub(super) async fn administrators(side: &ImportClient<'_>) -> Result<ImportedNames, Failure> {
-    let mut found = ImportedNames::default();
-    for name in names(side).await?.users {
-        let request = &pb::AuthUserGetRequest { name: name.clone() };
-        let user = side.call(|link| async move { link.auth().user_get(request.clone()).await });
-        if user.await?.roles.iter().any(|role| role == ROOT) {
-            found.users.insert(name);
-        }
-    }
-    Ok(found)
-}
-
 /// Whether authentication is on.
 pub(super) async fn is_auth_enabled(target: &ImportClient<'_>) -> Result<bool, Failure> {
     let request = pb::AuthStatusRequest {};
@@ -122,7 +109,7 @@ pub(super) async fn is_auth_enabled(target: &ImportClient<'_>) -> Result<bool, F
 }
 
 /// Refuses to copy protected keys to where everybody can read them.
-pub(super) async fn check_target_auth(
+pub(crate) async fn check_target_auth(
     target: &ImportClient<'_>,
     is_enabled: bool,
 ) -> Result<(), Failure> {
@@ -230,7 +217,7 @@ pub(super) async fn copy(
 }
 
 /// Adds the revocations of the source to those of the target.
-pub(super) async fn copy_revocations(
+pub(crate) async fn copy_revocations(
     target: &ImportClient<'_>,
     source: &Users,
 ) -> Result<(), Failure> {
@@ -246,7 +233,7 @@ pub(super) async fn copy_revocations(
         };
         let sent = target.call(|link| async move { link.access().revoke(request.clone()).await });
         sent.await
-            .map_err(|error| failed(format!("cannot copy the source's revocations: {error}\nRepeat the command when that is solved. A restore or rollback can omit them with --without-revocations")))?;
+            .map_err(|error| failed(format!("cannot copy the source's revocations: {error}\nRepeat the command when that is solved. A restore can omit them with --without-revocations")))?;
     }
     Ok(())
 }

@@ -124,10 +124,7 @@ impl TaskArgs {
         target: Target,
         checks_writer: bool,
     ) -> Result<Opened, Failure> {
-        let mut recovery = Recovery::open(self.archive()?, timeline, std::env::temp_dir()).await?;
-        if timeline.is_none() {
-            recovery.rewind(target).await?;
-        }
+        let recovery = Recovery::open(self.archive()?, timeline, std::env::temp_dir()).await?;
         recovery.registry(target).await?;
         let (archive, time) = (self.archive()?, recovery.manifest.time());
         let mut is_written = false;

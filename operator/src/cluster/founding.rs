@@ -14,6 +14,7 @@ use crate::objects::{self, CLUSTER_LABEL};
 use crate::roster;
 use crate::status::{self, EventType};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -82,6 +83,8 @@ impl Reconciliation<'_> {
                 timeline: Some(opened.timeline.clone()),
                 ..restore.clone()
             }));
+            // All members derive the cluster id and the revisions from this time.
+            record.restore += &format!("\n--restore-time={}", Timestamp::now());
             let message = format!("restoring {}", describe(restore, &opened));
             status::event(context, cluster, EventType::Warning, "Restoring", &message).await;
         } else {

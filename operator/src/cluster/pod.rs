@@ -49,11 +49,31 @@ pub(crate) fn backup_access(
     let mut flags = backup_flags(&cluster.spec);
     flags.extend(setting(&cluster.spec, "backup-key"));
     let key = key_source(&names::backup_key(cluster), "backup.key");
+    let mut pod = base_pod(cluster, settings, &[key]);
+    let mut container = base_container(&cluster.spec, settings);
+    use_operator_image(cluster, settings, &mut pod, &mut container);
     Some(BackupAccess {
-        pod: base_pod(cluster, settings, &[key]),
-        container: base_container(&cluster.spec, settings),
+        pod,
+        container,
         flags,
     })
+}
+
+/// The members may run another release, which has other commands.
+fn use_operator_image(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    pod: &mut Value,
+    container: &mut Value,
+) {
+    container["image"] = json!(settings.image);
+    if !cluster.spec.pod.image_pull_secrets.is_empty() {
+        let secrets = settings.image_pull_secrets.iter();
+        append(
+            &mut pod["imagePullSecrets"],
+            secrets.map(|name| json!({"name": name})),
+        );
+    }
 }
 
 /// The template of a Job that executes `task` with the members' access to the archive.
@@ -73,19 +93,11 @@ pub(super) fn archive_template(
     args.push(serde_json::to_string(task)?.replace('$', "$$"));
     let mut container = base_container(spec, settings);
     container["name"] = jobs::CONTAINER.into();
-    // The members may run another release.
-    container["image"] = json!(settings.image);
     container["command"] = json!(["/usr/local/bin/holdfast-operator", "archive"]);
     container["args"] = args.into();
     container["resources"]["requests"] = json!({"cpu": "50m", "memory": "64Mi"});
     let mut pod = base_pod(cluster, settings, &keys);
-    if !options.image_pull_secrets.is_empty() {
-        let secrets = settings.image_pull_secrets.iter();
-        append(
-            &mut pod["imagePullSecrets"],
-            secrets.map(|name| json!({"name": name})),
-        );
-    }
+    use_operator_image(cluster, settings, &mut pod, &mut container);
     pod["restartPolicy"] = "Never".into();
     // The task can be interrupted anywhere, and has no handler for SIGTERM.
     pod["terminationGracePeriodSeconds"] = 1.into();
@@ -124,7 +136,11 @@ pub(super) fn template(
         pod["terminationGracePeriodSeconds"] = (delay + STOP_TIMEOUT_SECONDS).into();
     } else {
         annotations.insert(FOUNDER_ANNOTATION.to_owned(), "true".to_owned());
-        pod["initContainers"] = restore(cluster, settings, record).into_iter().collect();
+        let mut restore = restore(cluster, settings, record);
+        if let Some(container) = &mut restore {
+            use_operator_image(cluster, settings, &mut pod, container);
+        }
+        pod["initContainers"] = restore.into_iter().collect();
     }
     let mut labels = options.labels.clone();
     labels.extend(names::member_labels(&name));
@@ -309,13 +325,11 @@ fn restore(
     }
     let mut flags = identity_flags(cluster, settings);
     flags.extend(record.restore.lines().map(str::to_owned));
-    // Clients that have seen later revisions then list again.
-    flags.extend(["--bump-revision=1000000000", "--mark-compacted"].map(str::to_owned));
     flags.extend(setting(&cluster.spec, "backup-key"));
     flags.extend(setting(&cluster.spec, "encryption-recovery-key-file"));
     let mut container = member_container(cluster, settings);
     container["name"] = names::RESTORE_CONTAINER.into();
-    container["command"] = json!(["/usr/local/bin/holdfastctl", "backup", "restore"]);
+    container["command"] = json!(["/usr/local/bin/holdfastctl", "restore", "cluster"]);
     container["args"] = flags.into();
     Some(container)
 }
@@ -466,6 +480,14 @@ mod tests {
         let founded = rendered(spec, true).unwrap();
         assert!(founded.contains("--initial-cluster-state=existing"));
         assert!(!founded.contains("restore") && !founded.contains(FOUNDER_ANNOTATION));
+    }
+
+    #[test]
+    fn only_the_server_of_a_restored_cluster_has_the_members_image() {
+        let spec = json!({"image": "previous", "backup": {"url": "s3://b"}, "restore": {}});
+        let template: Value = serde_json::from_str(&rendered(spec, false).unwrap()).unwrap();
+        assert_eq!(template["spec"]["containers"][0]["image"], "previous");
+        assert_ne!(template["spec"]["initContainers"][0]["image"], "previous");
     }
 
     #[test]

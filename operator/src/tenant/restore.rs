@@ -1,7 +1,7 @@
 //! Fills a new tenant from the continuous backup of another, with a Job.
 //!
-//! An import can continue only from the same snapshot, which vanishes with the Job's pod. So each
-//! attempt gets a new tenant. No client has had credentials for the discarded one.
+//! Each attempt gets a new tenant, so that a failure leaves nothing behind. No client has had
+//! credentials for the discarded one.
 
 use super::binding::{Binding, Reservation, RestoreSource, TENANT_LABEL};
 use super::fleet::{Fleet, now_unix};
@@ -199,7 +199,7 @@ fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result
     download["command"] = json!([
         "/usr/local/bin/holdfastctl",
         "backup",
-        "restore",
+        "export",
         "--output",
         SNAPSHOT_FILE
     ]);
@@ -208,19 +208,17 @@ fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result
     import["name"] = "import".into();
     import["command"] = json!([
         "/usr/local/bin/holdfastctl",
-        "snapshot",
         "restore",
+        "tenant",
+        name,
         SNAPSHOT_FILE
     ]);
     import["args"] = json!([
-        format!("--to-tenant={name}"),
+        "--with-users",
         format!("--endpoints=https://{host}:{CLIENT_PORT}"),
         "--cacert=/etc/tenant/ca.crt",
         "--cert=/etc/tenant/tls.crt",
         "--key=/etc/tenant/tls.key",
-        // Clients that have seen later revisions of the original then list again.
-        "--bump-revision=1000000000",
-        "--mark-compacted",
     ]);
     // The import needs nothing that opens the backups of other tenants.
     import["envFrom"] = json!([]);

@@ -43,7 +43,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-pub(crate) use stop_signals::EarlyStop;
+use stop_signals::EarlyStop;
 use supervisor::{Signals, Supervisor};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use workers::Workers;

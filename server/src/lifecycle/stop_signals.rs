@@ -31,7 +31,7 @@ impl StopSignals {
 }
 
 /// Exits the process at a signal, until it is dropped.
-pub(crate) struct EarlyStop {
+pub(super) struct EarlyStop {
     _until_dropped: oneshot::Sender<()>,
 }
 
@@ -46,33 +46,21 @@ impl EarlyStop {
         if !discovers && config.encryption.keys.iter().all(is_file) {
             return Ok(None);
         }
-        EarlyStop::after(false, || 0).map(Some)
-    }
-
-    /// At a signal, runs `last_work` on another thread, and exits with the status that it returns.
-    /// SIGHUP counts as a signal to stop only with `at_hangup`.
-    pub(crate) fn after(
-        at_hangup: bool,
-        last_work: impl FnOnce() -> i32 + Send + 'static,
-    ) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
         let mut stop = runtime.block_on(async { StopSignals::new() })?;
-        let hangup = at_hangup.then(|| runtime.block_on(async { signal(SignalKind::hangup()) }));
-        let mut hangup = hangup.transpose()?;
         let (_until_dropped, dropped) = oneshot::channel();
         let wait = async move {
             tokio::select! {
                 () = stop.wait_for_signal() => {}
-                Some(()) = async { hangup.as_mut()?.recv().await } => {}
                 _ = dropped => return,
             }
-            std::process::exit(last_work());
+            std::process::exit(0);
         };
         std::thread::Builder::new()
             .name("hf-early-stop".to_owned())
             .spawn(move || runtime.block_on(wait))?;
-        Ok(Self { _until_dropped })
+        Ok(Some(Self { _until_dropped }))
     }
 }

@@ -317,15 +317,15 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
             &progress,
         )
         .unwrap();
-        let read = backup.platform().unwrap().unwrap().read(
-            &keys,
-            |_| true,
-            &progress,
-            |id, _| {
-                rows.push(id);
-                Ok(())
-            },
-        );
+        let platform = backup.platform().unwrap().unwrap();
+        let read = platform.verify(&keys, &[id], &progress);
+        let mut each = |id, _| {
+            rows.push(id);
+            Ok(())
+        };
+        platform
+            .read_rows(&keys, &[id], &progress, &mut each)
+            .unwrap();
         assert_eq!(
             read.unwrap()[0].serving == tenant::ServingState::RollingBack,
             is_committed

@@ -107,12 +107,14 @@ fn read(buckets: Buckets, digits: &str) -> Result<Vec<(TenantId, Row)>, BackupEr
     }
     file.finish()?;
     let backup = Backup::verify(Box::new(out.into_inner()), HashCheck::Skipped, &progress)?;
-    let each = |id, row| {
+    let mut each = |id, row| {
         rows.push((id, row));
         Ok(())
     };
     let platform = backup.platform()?.unwrap();
-    platform.read(&keys(digits), |_| true, &progress, each)?;
+    let ids = Vec::from_iter(platform.others().map(|(id, _)| id));
+    platform.verify(&keys(digits), &ids, &progress)?;
+    platform.read_rows(&keys(digits), &ids, &progress, &mut each)?;
     Ok(rows)
 }
 

@@ -7,11 +7,11 @@ const HEAD: &str = "# What a copy of a tenant contains
 
 <!-- Made from the code. To update it: UPDATE_GOLDEN=1 cargo test reference -->
 
-Eight paths copy a tenant. The *etcd file* is a tenant's own snapshot, the *platform file* is that of `default` with a backup key, and
+Seven paths copy a tenant. The *etcd file* is a tenant's own snapshot, the *platform file* is that of `default` with a backup key, and
 the *archive* is the continuous backup. Audit records and the platform's settings stay with their cluster.
 
-| part | raft snapshot | etcd file | platform file | archive | `restore --to-tenant` | `migrate` | `rollback` | `move` | remark |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
+| part | raft snapshot | etcd file | platform file | archive | `migrate` | `rollback` | `move` | remark |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- |
 ";
 
 #[test]

@@ -39,7 +39,7 @@ async fn only_the_member_whose_hash_differs_from_the_majority_is_refused() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady().missing(3));
     for (member, value) in ["right", "right", "wrong"].into_iter().enumerate() {
         let file = folder.path().join(value);
-        let restored = restore(&cluster, member, file.to_str().unwrap()).await;
+        let restored = restore(&cluster, member, file.to_str().unwrap());
         restored.unwrap();
     }
     cluster.restart_all(&[0, 1, 2]);

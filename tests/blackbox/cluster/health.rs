@@ -198,9 +198,7 @@ async fn verified(options: ClusterOptions, values: [&str; 3]) -> Cluster {
     let mut cluster = Cluster::start(3, options.missing(3));
     for (member, name) in values.into_iter().enumerate() {
         let file = folder.path().join(name);
-        restore(&cluster, member, file.to_str().unwrap())
-            .await
-            .unwrap();
+        restore(&cluster, member, file.to_str().unwrap()).unwrap();
     }
     cluster.restart_all(&[0, 1, 2]);
     logged(&cluster, "compared all tenants").await;

@@ -1,10 +1,12 @@
 //! Restores a lost cluster from a snapshot of one member.
 
 use super::{holdfastctl, holdfastctl_in};
+use crate::data::{ctl, with_history};
 use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_harness::wire::{get, put, put_leased, revision};
 use holdfast_harness::{
-    ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, unidentified, watch_key,
+    ROOT_PASSWORD, Raw, RawWatch, holdfast_only, outcome, require_root, soon, unidentified,
+    watch_key,
 };
 use holdfast_proto::etcdserverpb as pb;
 use std::fs::{self, Permissions};
@@ -14,25 +16,22 @@ use std::path::Path;
 const WRITES: i64 = 50;
 
 /// Restores the data directory of a member, with the history of the snapshot.
-pub(super) async fn restore(cluster: &Cluster, index: usize, file: &str) -> Result<String, String> {
+pub(super) fn restore(cluster: &Cluster, index: usize, file: &str) -> Result<String, String> {
     let named = |index: usize| {
         let member = cluster.member(index);
         format!("{}={}", member.name(), member.peer_url())
     };
     let members: Vec<String> = cluster.all().into_iter().map(named).collect();
     let member = cluster.member(index);
-    holdfastctl(&[
-        "snapshot",
-        "restore",
+    let mut restore = ctl(&std::env::temp_dir(), "snapshot restore");
+    outcome(with_history(&mut restore).args([
         file,
-        "--ignore-other-restores",
         &cluster.encryption_key().unwrap(),
         &format!("--data-dir={}", member.data_dir().display()),
         &format!("--name={}", member.name()),
         &format!("--initial-cluster={}", members.join(",")),
         &format!("--initial-advertise-peer-urls={}", member.peer_url()),
-    ])
-    .await
+    ]))
 }
 
 async fn fill(raw: &Raw) {
@@ -76,13 +75,13 @@ async fn check_restore(size: usize) {
         "{status}"
     );
 
-    let refusal = restore(&cluster, 0, file).await.unwrap_err();
+    let refusal = restore(&cluster, 0, file).unwrap_err();
     assert!(refusal.contains("has a member's data"), "{refusal}");
     drop(cluster);
     // The tenant becomes `default` of a new cluster.
     let mut cluster = Cluster::start(size, ClusterOptions::new().steady().missing(size));
     for index in cluster.all() {
-        restore(&cluster, index, file).await.unwrap();
+        restore(&cluster, index, file).unwrap();
     }
     // Simulates an interrupted restore: the member must not start, and the restore can be repeated.
     fs::remove_file(cluster.member(0).data_dir().join("identity")).unwrap();
@@ -91,7 +90,7 @@ async fn check_restore(size: usize) {
         exit.logged("If `snapshot restore` was interrupted"),
         "{exit:#?}"
     );
-    restore(&cluster, 0, file).await.unwrap();
+    restore(&cluster, 0, file).unwrap();
     // Also start a second time, when the log has entries.
     for _ in 0..2 {
         cluster.restart_all(&cluster.all());
@@ -107,7 +106,7 @@ async fn check_restore(size: usize) {
     let kept = folder.path().join("identity");
     fs::copy(&identity, &kept).unwrap();
     fs::remove_file(&identity).unwrap();
-    let refusal = restore(&cluster, 0, file).await.unwrap_err();
+    let refusal = restore(&cluster, 0, file).unwrap_err();
     assert!(refusal.contains("raft log of another member"), "{refusal}");
     fs::copy(&kept, &identity).unwrap();
 

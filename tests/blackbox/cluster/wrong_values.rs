@@ -15,7 +15,7 @@ async fn cluster_with(stored: [&str; 3]) -> Cluster {
     let mut cluster = Cluster::start(3, options.missing(3));
     for (member, value) in stored.into_iter().enumerate() {
         let file = folder.path().join(value);
-        let restored = restore(&cluster, member, file.to_str().unwrap()).await;
+        let restored = restore(&cluster, member, file.to_str().unwrap());
         restored.unwrap();
     }
     cluster.restart_all(&[0, 1, 2]);

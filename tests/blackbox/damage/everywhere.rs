@@ -12,9 +12,15 @@ use holdfast_harness::{
 };
 use holdfast_proto::admin::RevocationTarget;
 use serde_json::Value;
+use std::time::UNIX_EPOCH;
 use tonic::Code;
 
 const HOLD: &str = "--quarantine-tenants=inside";
+
+/// 100 revisions for each millisecond since the start of 2026.
+fn clock_revision() -> i64 {
+    (UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 - 1_767_225_600_000) * 100
+}
 
 /// A cluster with a continuous backup, which has the key `k` and the user `app` of `inside`.
 struct Platform {
@@ -171,10 +177,11 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
     platform.cluster.add(false).await;
 
     // A reset empties the tenant, but keeps its identity and settings.
+    let earliest = clock_revision();
     platform
         .wait_for_output("tenant reset inside", "Tenant inside reset")
         .await;
-    let after = platform.record();
+    let (after, latest) = (platform.record(), clock_revision());
     for field in ["uid", "limits", "client_ca_pem", "accepts_platform_ca"] {
         assert_eq!(before[field], after[field]);
     }
@@ -187,8 +194,8 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
     assert_eq!(platform.record()["id"], after["id"]);
     platform.assert_closed().await;
 
-    let rollback = format!("tenant rollback inside {backups} --with-users");
-    platform.assert_refused(&rollback, "Only the root of a tenant");
+    let rollback = format!("restore tenant inside {backups} --with-users");
+    platform.assert_refused(&rollback, "Use those of its root");
     let output = platform.run(Tenant::Inside, &rollback).unwrap();
     assert!(output.contains("later changes have no backup"), "{output}");
     assert_eq!(
@@ -202,11 +209,11 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
         .await
         .unwrap()
         .kvs;
-    assert!(keys[0].value == "good" && keys[0].mod_revision > 1_000_000_000_000);
+    assert_eq!(keys[0].value, "good");
+    // The reset has continued at the clock's revision.
+    assert!((earliest..latest + 100).contains(&keys[0].mod_revision));
     platform.write_and_back_up(Tenant::Inside, "inside").await;
-    platform.admin(&format!(
-        "backup verify {backups} --tenant=inside --revision=2"
-    ));
+    platform.admin(&format!("backup verify {backups} --tenant=inside --at=2"));
     platform.cluster.same_hash().await;
 }
 
@@ -234,8 +241,8 @@ async fn a_single_member_saves_the_other_tenants_and_deletes_the_damaged_one() {
         "{output}"
     );
     platform.assert_refused(
-        "snapshot restore all.db --backup-key-file=key --tenant=inside --output=inside.db",
-        "its data is incomplete",
+        "backup export all.db --backup-key-file=key --tenant=inside --output=inside.db",
+        "its data was damaged, and is missing",
     );
 
     platform.assert_refused("tenant delete inside", "its keys are unknown");

@@ -1,10 +1,10 @@
 //! The continuous backup into a directory, the *archive*. For each tenant, the archive has
 //! *chains*: a full backup, followed by the later changes.
 
-use super::{all_keys, ctl, import::Importer};
+use super::{all_keys, ctl, import::Importer, with_history};
 use holdfast_harness::{
-    PATIENCE, Server, ServerOptions, encryption_key_flag, eventually, free_port, holdfast_only,
-    http_get, outcome, require_root,
+    PATIENCE, Running, Server, ServerOptions, encryption_key_flag, eventually, free_port,
+    holdfast_only, http_get, outcome, require_root,
     security::holdfastctl,
     server_binary,
     wire::{del, put, revision},
@@ -61,6 +61,14 @@ pub(super) fn restored_platform(folder: &Path, restore: &mut Command) -> Result<
     ))
 }
 
+/// Starts a server whose tenant `default` is what `backup export` writes, with its history.
+pub(super) fn exported(folder: &Path, export: &mut Command) -> Server {
+    let _ = fs::remove_file(folder.join("exported.db"));
+    outcome(export.arg("--output=exported.db")).unwrap();
+    let mut restore = ctl(folder, "restore cluster exported.db");
+    restored_platform(folder, with_history(&mut restore)).unwrap()
+}
+
 /// All files below a folder, which may be deleted meanwhile.
 pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = folder.read_dir().into_iter().flatten().flatten();
@@ -84,6 +92,16 @@ pub(super) fn timeline(folder: &Path) -> PathBuf {
         .unwrap()
         .unwrap()
         .path()
+}
+
+/// The files with the data of the tenant with this UID, in the only timeline.
+pub(super) fn tenant_files(folder: &Path, uid: &str) -> Vec<PathBuf> {
+    files(&timeline(folder).join(uid))
+}
+
+/// The files with the list of tenants, in the only timeline.
+pub(super) fn tenant_list_files(folder: &Path) -> Vec<PathBuf> {
+    files(&timeline(folder).join("tenants"))
 }
 
 /// Writes a key in each tenant, and returns the keys of all.
@@ -173,26 +191,26 @@ async fn compactions_and_restarts_leave_no_gap() {
     }
     server.terminate();
     // The unchanged role was uploaded only once.
-    let objects = files(&timeline(folder).join(chains[0]["uid"].as_str().unwrap()));
+    let objects = tenant_files(folder, chains[0]["uid"].as_str().unwrap());
     let has_role =
         |path: &&PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(&long_key);
     assert_eq!(objects.iter().filter(has_role).count(), 1);
-    let backup = |arguments: &str| ctl(folder, &format!("backup {arguments} {url}"));
+    let backup = |arguments: &str| ctl(folder, &format!("{arguments} {url}"));
     // The revisions that the member has compacted can be restored.
     for (revision, keys) in states {
-        let mut restore = backup(&format!("restore --tenant=inside --revision={revision}"));
-        let restored = restored_platform(folder, &mut restore).unwrap();
+        let mut export = backup(&format!("backup export --tenant=inside --at={revision}"));
+        let restored = exported(folder, &mut export);
         assert_eq!(all_keys(&restored.admin().await).await, keys);
     }
 
     // A missing object fails `verify` and `restore`, unless its tenant is excluded.
-    outcome(&mut backup("verify")).unwrap();
+    outcome(&mut backup("backup verify")).unwrap();
     fs::remove_file(&objects[0]).unwrap();
     let missing = format!(
         "{}: it is missing",
         objects[0].file_name().unwrap().display()
     );
-    for command in ["verify", "restore --data-dir=data"] {
+    for command in ["backup verify", "restore cluster --data-dir=data"] {
         let output = outcome(&mut backup(command)).unwrap_err();
         assert!(
             output.contains("Tenant inside") && output.contains(&missing),
@@ -200,10 +218,6 @@ async fn compactions_and_restarts_leave_no_gap() {
         );
         outcome(backup(command).arg("--exclude=inside")).unwrap();
     }
-    // A damaged record of a restore is reported, too.
-    fs::write(folder.join("backups/restores/000000000009"), "x").unwrap();
-    let output = outcome(&mut backup("verify --exclude=inside")).unwrap_err();
-    assert!(output.contains("restores/000000000009"), "{output}");
 }
 
 #[tokio::test]
@@ -230,7 +244,7 @@ async fn a_clean_stop_uploads_the_last_writes() {
     eventually(3 * PATIENCE, "the first round is over", verify).await;
     let keys = write_all(&server, "last").await;
     server.terminate();
-    let restored = restored_platform(folder, &mut ctl(folder, &format!("backup restore {url}")));
+    let restored = restored_platform(folder, &mut ctl(folder, &format!("restore cluster {url}")));
     assert_eq!(read_all(&restored.unwrap()).await, keys);
 }
 
@@ -246,9 +260,7 @@ async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
     let keys = write_all(&server, "k").await;
     server.terminate();
     let first = timeline(folder).file_name().unwrap().display().to_string();
-    let restore =
-        format!("backup restore {url} --timeline={first} --bump-revision=1000 --mark-compacted");
-    let started_micros = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
+    let restore = format!("restore cluster {url} --timeline={first}");
     let mut headers = Vec::new();
     for _ in 0..2 {
         fs::remove_dir_all(server.data_dir()).unwrap();
@@ -272,7 +284,7 @@ async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
     let revisions: Vec<i64> = headers.iter().map(|header| header.revision).collect();
     assert_eq!(revisions, [[revisions[0]; 3], [revisions[3]; 3]].concat());
     assert!(
-        revisions[0] > started_micros && revisions[3] > revisions[0] + 1_000,
+        revisions[0] > 1_000_000 && revisions[3] > revisions[0],
         "{revisions:?}"
     );
     let listed = outcome(&mut list(folder, &url)()).unwrap();
@@ -303,7 +315,7 @@ async fn a_cluster_that_is_founded_again_or_forced_has_another_timeline() {
     server.terminate();
     assert_eq!(folder.join("backups").read_dir().unwrap().count(), 3);
 
-    let restore = || ctl(folder, &format!("backup restore {url}"));
+    let restore = || ctl(folder, &format!("restore cluster {url}"));
     assert!(
         restored_platform(folder, &mut restore())
             .is_err_and(|output| output.contains("--timeline"))
@@ -398,22 +410,13 @@ async fn the_compacted_history_of_an_import_cannot_be_restored() {
     );
     let target = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
-    for (server, arguments) in [
-        (&source, "save a.db"),
-        (&target, "restore a.db --to-tenant=default"),
-    ] {
-        outcome(&mut ctl(
-            folder,
-            &format!("--endpoints={} snapshot {arguments}", server.endpoint()),
-        ))
-        .unwrap();
-    }
+    let (from, to) = (source.endpoint(), target.endpoint());
+    let migrate = |step: &str| ctl(folder, &format!("--endpoints={to} migrate {step}"));
+    let running = Running::start(&mut migrate(&format!("start --from={from}")));
+    running.wait_for_line("Following the source");
+    outcome(&mut migrate("finish")).unwrap();
     wait_for_revision(list(folder, &url), 5).await;
-    let refused = outcome(&mut ctl(
-        folder,
-        &format!("backup verify {url} --revision=3"),
-    ))
-    .unwrap_err();
+    let refused = outcome(&mut ctl(folder, &format!("backup verify {url} --at=3"))).unwrap_err();
     assert!(refused.contains("no backup has revision 3"), "{refused}");
 }
 
@@ -448,7 +451,7 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
     chown(&data, Some(OTHER_UID), Some(OTHER_UID)).unwrap();
     let _server = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
-    let mut restore = ctl(folder, &format!("backup restore {url} --data-dir"));
+    let mut restore = ctl(folder, &format!("restore cluster {url} --data-dir"));
     outcome(restore.arg(&data).arg(encryption_key_flag(folder))).unwrap();
     let count = |path: PathBuf| path.read_dir().unwrap().count();
     assert_eq!(
@@ -483,14 +486,14 @@ async fn the_fence_of_default_survives_restores() {
     );
     outcome(&mut online("snapshot save all.db")).unwrap();
     server.terminate();
-    for (kind, source) in [("snapshot", "all.db"), ("backup", &url)] {
-        let command = |verb| ctl(folder, &format!("{kind} {verb} {source} --tenant=default"));
+    for source in ["all.db", &url] {
+        let command = |verb| ctl(folder, &format!("{verb} {source} --tenant=default"));
         assert!(
-            outcome(&mut command("verify"))
+            outcome(&mut command("backup verify"))
                 .unwrap()
                 .contains("fenced by a migration")
         );
-        let restored = restored(folder, &mut command("restore")).unwrap();
+        let restored = restored(folder, &mut command("restore cluster")).unwrap();
         let refusal = restored.raw().await.put(put("k", "")).await.unwrap_err();
         assert!(refusal.message().contains("is fenced"), "{refusal}");
     }
@@ -507,16 +510,16 @@ async fn a_restore_does_not_empty_an_importing_tenant() {
     let mut server = Server::start_with(options);
     Importer::begin(&server.raw().await).await.unwrap();
     server.terminate();
-    let backup = |line: &str| outcome(&mut ctl(folder, &format!("backup {line} {url}")));
+    let backup = |line: &str| outcome(&mut ctl(folder, &format!("{line} {url}")));
     assert!(
-        backup("verify")
+        backup("backup verify")
             .unwrap()
             .contains("import was not finished")
     );
     assert!(
-        backup("restore --data-dir=data")
+        backup("restore cluster --data-dir=data")
             .unwrap_err()
             .contains("unfinished import")
     );
-    backup("restore --data-dir=data --exclude=inside").unwrap();
+    backup("restore cluster --data-dir=data --exclude=inside").unwrap();
 }

@@ -221,6 +221,44 @@ async fn a_transaction_in_parts_appears_at_once_and_outlasts_a_restart() {
     import.finish().await.unwrap();
 }
 
+/// `restore tenant` raises the revision of a new tenant by an empty import. This test makes its
+/// calls, and stops after each of them.
+#[tokio::test]
+async fn an_interrupted_restore_into_a_new_tenant_can_be_repeated() {
+    holdfast_only!();
+    const RAISED: i64 = 1_000_000_000_000;
+    let source = Server::etcd();
+    source.raw().await.put(put("k", "v")).await.unwrap();
+    let run = |server: &Server, line: &str| {
+        let line = format!("--endpoints={} {line}", server.endpoint());
+        holdfast_harness::outcome(&mut super::ctl(source.folder(), &line)).unwrap()
+    };
+    run(&source, "snapshot save a.db");
+    for calls in 1..=4 {
+        let server = Server::etcd();
+        let raw = server.raw().await;
+        let mut import = Importer(ImportClient::new(raw.carrier.clone()));
+        let begin = pb::ImportBeginRequest {
+            source: "the start of a restore".to_owned(),
+            source_compacted: RAISED,
+        };
+        import.0.import_begin(begin).await.unwrap();
+        if calls >= 2 {
+            import.rows(1, &[], RAISED).await.unwrap();
+        }
+        if calls >= 3 {
+            import.follow(RAISED).await;
+        }
+        if calls >= 4 {
+            import.finish().await.unwrap();
+        }
+        run(&server, "restore tenant default a.db");
+        assert_eq!(run(&server, "get k"), "k\nv\n", "after {calls} calls");
+        assert!(raw.revision().await > RAISED);
+        run(&server, "put k new");
+    }
+}
+
 #[tokio::test]
 async fn held_rows_count_for_the_limit_of_keys() {
     holdfast_only!();

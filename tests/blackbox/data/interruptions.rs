@@ -50,8 +50,8 @@ fn with_store<'a>(command: &'a mut Command, listener: &TcpListener) -> &'a mut C
 #[tokio::test]
 async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
     holdfast_only!();
-    let restore = "restore --output=backup.db";
-    for (command, signal) in [("verify", Signal::TERM), (restore, Signal::HUP)] {
+    let export = "export --output=backup.db";
+    for (command, signal) in [("verify", Signal::TERM), (export, Signal::HUP)] {
         let folder = tempfile::tempdir().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         silent.set_nonblocking(true).unwrap();
@@ -95,7 +95,7 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let restore = "backup restore --backup-url=s3://b --data-dir=data";
+    let restore = "restore cluster --backup-url=s3://b --data-dir=data";
     let mut restore = Running::start(with_store(&mut ctl(folder, restore), &silent));
     let has_started = async || data.join("restoring").exists().then_some(());
     eventually(PATIENCE, "the restore begins", has_started).await;
@@ -148,7 +148,10 @@ async fn a_restore_by_root_follows_no_link_of_another_user() {
     // The cleanup after the failure must not follow that link.
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     store.set_nonblocking(true).unwrap();
-    let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");
+    let mut restore = ctl(
+        folder,
+        "restore cluster --backup-url=s3://b --data-dir=data",
+    );
     let mut restore = Running::start(with_store(&mut restore, &store));
     let accepted = eventually(PATIENCE, "it connects", async || store.accept().ok());
     let (mut connection, _) = accepted.await;

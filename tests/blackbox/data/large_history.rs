@@ -48,17 +48,18 @@ async fn a_history_with_a_large_delete_and_a_long_key_is_restored_and_migrated()
         let endpoint = source.endpoint();
         let save = format!("--endpoints={endpoint} snapshot save old.db");
         outcome(&mut ctl(&site.path(""), &save)).unwrap();
-        run("restored", "snapshot restore old.db --to-tenant=restored");
+        run("restored", "restore tenant restored old.db");
 
         let start = format!("migrate start --from={endpoint} --accept-missing-users");
         let running = Running::start(&mut ctl_of(&site, &target, "migrated", &start));
         running.wait_for_line("Following the source");
         run("migrated", "migrate finish --observe=0s");
 
+        // Only the migration keeps the history.
+        let found = revision_and_hash(&run("migrated", "endpoint hashkv -w json"));
+        assert_eq!(found, expected, "{limits}");
         for tenant in ["restored", "migrated"] {
             assert_eq!(run(tenant, "get a z"), "only\nkey\n");
-            let found = revision_and_hash(&run(tenant, "endpoint hashkv -w json"));
-            assert_eq!(found, expected, "{tenant} {limits}");
             run(tenant, "put new key");
         }
     }

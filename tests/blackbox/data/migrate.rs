@@ -340,7 +340,7 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
     .unwrap();
     let verified = outcome(&mut ctl(folder.path(), "snapshot verify moved.db")).unwrap();
     assert!(
-        verified.contains(&format!("revision: {revision}\n")),
+        verified.contains(&format!("revision {revision} with")),
         "{verified}"
     );
     new.revoke(11).await.unwrap();

@@ -19,9 +19,13 @@ mod rollback;
 #[cfg(feature = "all")]
 mod rollback_users;
 #[cfg(feature = "all")]
+mod sources;
+#[cfg(feature = "all")]
 mod stores;
 #[cfg(feature = "all")]
 mod tenants;
+#[cfg(feature = "all")]
+mod timeline_end;
 #[cfg(feature = "all")]
 mod unattended;
 
@@ -34,7 +38,7 @@ use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse},
     mvccpb::KeyValue,
 };
-use std::{path::Path, process::Command};
+use std::{os::unix::process::CommandExt, path::Path, process::Command};
 
 /// `holdfastctl` with these arguments, which are separated by spaces, in `directory`.
 pub(crate) fn ctl(directory: &Path, arguments: &str) -> Command {
@@ -65,6 +69,12 @@ pub(crate) fn ctl_of(
         server.port
     );
     ctl(&site.path(""), &format!("{access} {arguments}"))
+}
+
+/// Gives `holdfastctl` the name of etcd's program, under which `restore cluster` keeps revisions
+/// and history.
+pub(crate) fn with_history(restore: &mut Command) -> &mut Command {
+    restore.arg0("etcdctl")
 }
 
 /// Runs [`ctl_of`], which must succeed.

@@ -5,7 +5,8 @@ use super::{
     all_keys, ctl, ctl_of, etcd,
     import::{Importer, row},
     run,
-    tenants::{fill, observe},
+    tenants::{contents, fill, observe},
+    with_history,
 };
 use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
@@ -42,11 +43,11 @@ fn restore(site: &Site, server: &mut Server, flags: &str) -> String {
     fs::remove_dir_all(server.data_dir()).unwrap();
     let to = format!("--data-dir={}", server.data_dir().display());
     let key = encryption_key_flag(server.folder());
-    let output = snapshot(
-        site,
-        &format!("restore all.db {to} {key} {flags} --ignore-other-restores"),
-    )
-    .unwrap();
+    let mut restore = ctl(
+        &site.path(""),
+        &format!("snapshot restore all.db {to} {key} {flags}"),
+    );
+    let output = outcome(with_history(&mut restore)).unwrap();
     server.restart();
     output
 }
@@ -72,14 +73,15 @@ fn a_platform_restore_restores_every_tenant_or_fails() {
     assert!(!holds(&file, b"secret-of") && !holds(&file, b"alice"));
     let status = snapshot(&site, "status all.db -w json").unwrap();
     assert_has(&status, r#""tenants":["acme","umbrella"],"backupKey":""#);
-    let extract = format!("restore all.db {KEY} --tenant=acme --output=acme.db");
-    snapshot(&site, &extract).unwrap();
+    let line = format!("backup export all.db {KEY} --tenant=acme --output=acme.db");
+    let export = || outcome(&mut ctl(&site.path(""), &line));
+    export().unwrap();
+    assert_has(&export().unwrap_err(), "exists");
     for (arguments, reason) in [
         ("verify all.db", "acme, umbrella are encrypted"),
         ("restore all.db --data-dir=data", "acme, umbrella are"),
         ("verify all.db --exclude=acne", "no tenant \"acne\""),
         (&format!("verify acme.db {KEY}"), "a single tenant"),
-        (&extract, "exists"),
     ] {
         assert_has(&snapshot(&site, arguments).unwrap_err(), reason);
     }
@@ -94,22 +96,20 @@ fn a_platform_restore_restores_every_tenant_or_fails() {
         &run(&site, &server, "acme", "tenant get -w json"),
         r#""keys":99"#,
     );
-    // A restore into a tenant refuses the whole snapshot, but accepts the extracted tenant.
+    // A restore into a tenant refuses the whole snapshot, but accepts the exported tenant.
     run(&site, &server, "default", "tenant create copy --out=copy");
-    let mut wrong = ctl_of(
-        &site,
-        &server,
-        "copy",
-        "snapshot restore all.db --to-tenant=copy",
-    );
-    assert_has(&outcome(&mut wrong).unwrap_err(), "snapshot of one tenant");
+    let mut wrong = ctl_of(&site, &server, "copy", "restore tenant copy all.db");
+    assert_has(&outcome(&mut wrong).unwrap_err(), "give a --tenant");
     run(
         &site,
         &server,
         "copy",
-        "snapshot restore acme.db --to-tenant=copy",
+        "restore tenant copy acme.db --with-users",
     );
-    assert_eq!(observe(&site, &server, "copy"), before[0]);
+    assert_eq!(
+        contents(&site, &server, "copy"),
+        contents(&site, &server, "acme")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,9 +190,10 @@ fn without_a_key_other_tenants_are_left_out_only_by_a_setting() {
         "without the tenants acme",
     );
     assert_has(
-        &snapshot(&site, "verify all.db --tenant=default").unwrap(),
+        &snapshot(&site, "verify all.db --exclude=acme").unwrap(),
         "acme: left out",
     );
+    snapshot(&site, "verify all.db --tenant=default").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,8 +2,8 @@
 
 use super::{
     all_keys,
-    archive::{TENANTS, restored_platform, wait_for_revision},
-    ctl, random,
+    archive::{TENANTS, exported, restored_platform, wait_for_revision},
+    ctl, random, with_history,
 };
 use holdfast_harness::{
     PATIENCE, Proxy, Route, Running,
@@ -103,13 +103,13 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
     let tenants = [Tenant::Default, Tenant::Inside, Tenant::Neighbour];
     let clients = tenants.map(|tenant| cluster.clients(tenant, "root"));
     let backup = |arguments: &str| {
-        let mut command = ctl(folder, &format!("backup {arguments} {flags}"));
+        let mut command = ctl(folder, &format!("{arguments} {flags}"));
         command.envs(variables(port));
         command
     };
     let wait_for = async |tenant: usize, revision| {
         wait_for_revision(
-            || backup(&format!("list --tenant={}", TENANTS[tenant])),
+            || backup(&format!("backup list --tenant={}", TENANTS[tenant])),
             revision,
         )
         .await;
@@ -147,7 +147,7 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         wait_for(tenant, last).await;
     }
     drop(cluster);
-    outcome(&mut backup("verify")).unwrap();
+    outcome(&mut backup("backup verify")).unwrap();
     check_restores(folder, backup, &histories, seconds).await;
 }
 
@@ -190,8 +190,8 @@ async fn check_restores(
     for (name, (writes, history)) in TENANTS.iter().zip(histories) {
         for _ in 0..RESTORES {
             let revision = random.random_range(1..=writes.last().unwrap().revision);
-            let flags = format!("restore --tenant={name} --revision={revision}");
-            let server = restored_platform(folder, &mut backup(&flags)).unwrap();
+            let flags = format!("backup export --tenant={name} --at={revision}");
+            let server = exported(folder, &mut backup(&flags));
             let raw = server.admin().await;
             assert_eq!(raw.revision().await, revision);
             assert!(
@@ -204,9 +204,10 @@ async fn check_restores(
         let at =
             outcome(Command::new("date").args(["-u", "+%FT%TZ", &format!("--date=@{second}")]))
                 .unwrap();
-        let restored = restored_platform(folder, &mut backup(&format!("restore --at={at}")));
+        let mut restore = backup(&format!("restore cluster --at={at}"));
+        let restored = restored_platform(folder, with_history(&mut restore));
         assert_eq!(
-            outcome(&mut backup(&format!("verify --at={at}"))).is_ok(),
+            outcome(&mut backup(&format!("backup verify --at={at}"))).is_ok(),
             restored.is_ok()
         );
         let Ok(server) = restored.map_err(|output| refused.push(output)) else {

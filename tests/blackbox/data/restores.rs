@@ -1,33 +1,27 @@
-//! Offline restores that are repeated, mistyped, or made from a damaged archive.
+//! Restores that are repeated or mistyped, and the revisions at which they continue.
 
-use super::{
-    archive::{files, timeline},
-    ctl, ctl_of, run,
-};
+use super::{archive::timeline, ctl, ctl_of, run};
+use holdfast_certs::{ClientTls, ClientTlsSettings};
 use holdfast_harness::{
-    PATIENCE, RawWatch, Server, ServerOptions, eventually, holdfast_only, outcome, reference_etcd,
-    require_program,
-    security::{Site, TlsServer},
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, outcome,
+    reference_etcd, require_program,
+    security::{Dial, Site, TlsServer},
     server_binary, soon, watch_key,
     wire::put,
 };
-use holdfast_proto::etcdserverpb::WatchCreateRequest;
-use std::{fs, process::Command};
+use holdfast_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest};
+use serde_json::Value;
+use std::{fs, process::Command, time::UNIX_EPOCH};
 
 const SNAPSHOT: &str = "snapshot restore all.db --backup-key-file=backup.key";
 const MEMBERS: &str = "default=https://a.test:1,b=https://b.test:1,c=https://c.test:1";
 
-/// Runs the server's program, so that another release can be tested.
-fn offline(site: &Site, arguments: &str) -> Result<String, String> {
-    let mut command = Command::new(server_binary());
-    outcome(
-        command
-            .current_dir(site.path(""))
-            .args(arguments.split_whitespace()),
-    )
+/// Runs `holdfastctl` without a cluster.
+pub(super) fn offline(site: &Site, arguments: &str) -> Result<String, String> {
+    outcome(&mut ctl(&site.path(""), arguments))
 }
 
-fn create(site: &Site, server: &TlsServer<'_>, tenant: &str) {
+pub(super) fn create(site: &Site, server: &TlsServer<'_>, tenant: &str) {
     run(
         site,
         server,
@@ -45,8 +39,27 @@ fn saved(site: &Site) -> TlsServer<'_> {
     server
 }
 
+/// A server with an archive, and the flags that name the archive and its key.
+pub(super) fn backed_up(site: &Site) -> (TlsServer<'_>, String) {
+    let url = format!("--backup-url=file://{}", site.path("backups").display());
+    let server = site.strict(&[&url, &site.backup_key(), "--backup-interval=200ms"]);
+    (server, format!("{url} {}", site.backup_key()))
+}
+
+/// Waits for a whole second to begin and to end, and returns it as a time for `--at`.
+pub(super) async fn passed_second() -> String {
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let second = now() + 1;
+    eventually(PATIENCE, "the second ends", async || {
+        (now() > second).then_some(())
+    })
+    .await;
+    let date = outcome(Command::new("date").args(["-u", "+%FT%TZ", &format!("--date=@{second}")]));
+    date.unwrap().trim().to_owned()
+}
+
 /// Starts the stopped server on the result of a restore.
-fn restart_from(site: &Site, server: &mut TlsServer<'_>, restore: &str) -> String {
+pub(super) fn restart_from(site: &Site, server: &mut TlsServer<'_>, restore: &str) -> String {
     let data = server.server.data_dir();
     fs::remove_dir_all(&data).unwrap();
     let output = offline(site, &format!("{restore} --data-dir={}", data.display())).unwrap();
@@ -55,7 +68,7 @@ fn restart_from(site: &Site, server: &mut TlsServer<'_>, restore: &str) -> Strin
 }
 
 #[track_caller]
-fn assert_fails(result: Result<String, String>, reason: &str) {
+pub(super) fn assert_fails(result: Result<String, String>, reason: &str) {
     let output = result.unwrap_err();
     assert!(output.contains(reason), "{output}");
 }
@@ -107,17 +120,12 @@ fn members_take_their_settings_from_files_and_share_one_new_restore_time() {
     );
     fs::write(site.path("b.env"), variables).unwrap();
     fs::write(site.path("c.yaml"), yaml).unwrap();
-    assert!(
-        offline(&site, "--print-config --env-file=b.env")
-            .unwrap()
-            .contains(MEMBERS)
-    );
-    let restore = |flags: &str| {
-        outcome(&mut ctl(
-            &site.path(""),
-            &format!("snapshot restore all.db {flags}"),
-        ))
-    };
+    let mut print = Command::new(server_binary());
+    print
+        .current_dir(site.path(""))
+        .args(["--print-config", "--env-file=b.env"]);
+    assert!(outcome(&mut print).unwrap().contains(MEMBERS));
+    let restore = |flags: &str| offline(&site, &format!("snapshot restore all.db {flags}"));
     fs::write(site.path("client.env"), "export ETCDCTL_CERT=root.crt\n").unwrap();
     assert_fails(restore("--env-file=client.env"), "names no member");
     // The refusal ends with a suggested flag. With that flag, both members get the same cluster.
@@ -151,12 +159,30 @@ fn members_take_their_settings_from_files_and_share_one_new_restore_time() {
     assert!(!output.contains("continues at"), "{output}");
 }
 
+/// Asserts that a watch that resumes after revision `seen` ends as compacted, and that Lua's cjson
+/// can send the revision of a new write. Returns the header of that write.
+async fn assert_watch_is_compacted(raw: &Raw, seen: i64) -> ResponseHeader {
+    let now = raw.put(put("k", "")).await.unwrap().header.unwrap();
+    assert!(
+        (seen + 1..10_i64.pow(14)).contains(&now.revision),
+        "{now:?} after {seen}"
+    );
+    let resumed = WatchCreateRequest {
+        start_revision: seen + 1,
+        ..watch_key("k")
+    };
+    let (mut watch, _) = RawWatch::on(raw, resumed).await;
+    assert!(soon("the watch ends", watch.next()).await.compact_revision > seen);
+    now
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_is_told_to_list_again_after_each_restore_of_one_file() {
+async fn a_watcher_is_told_to_list_again_after_each_restore_of_a_sequence() {
     holdfast_only!();
     let site = Site::new();
-    let mut server = saved(&site);
-    let bump = "--bump-revision=1000 --mark-compacted";
+    let (mut server, flags) = backed_up(&site);
+    create(&site, &server, "acme");
+    run(&site, &server, "default", "snapshot save all.db");
     let mut seen = server
         .root()
         .await
@@ -165,26 +191,130 @@ async fn a_watcher_is_told_to_list_again_after_each_restore_of_one_file() {
         .unwrap()
         .header
         .unwrap();
-    for flags in [bump, bump, ""] {
-        server.server.kill();
-        restart_from(&site, &mut server, &format!("{SNAPSHOT} {flags}"));
-        let root = server.root().await;
-        let now = root.put(put("k", "")).await.unwrap().header.unwrap();
-        assert!(
-            now.cluster_id != seen.cluster_id && now.revision > seen.revision,
-            "{now:?} after {seen:?}"
-        );
-        let resumed = WatchCreateRequest {
-            start_revision: seen.revision + 1,
-            ..watch_key("k")
-        };
-        let (mut watch, _) = RawWatch::on(&root, resumed).await;
-        assert!(soon("the watch ends", watch.next()).await.compact_revision > seen.revision);
+    server.server.terminate();
+    let first = timeline(&site.path(""))
+        .file_name()
+        .unwrap()
+        .display()
+        .to_string();
+    let archive = format!("restore cluster {flags} --timeline={first}");
+    let bump = "--bump-revision=1000000000 --mark-compacted";
+    for (source, bump) in [
+        (SNAPSHOT, bump),
+        (SNAPSHOT, ""),
+        (&archive, bump),
+        (&archive, ""),
+    ] {
+        restart_from(&site, &mut server, &format!("{source} {bump}"));
+        let now = assert_watch_is_compacted(&server.root().await, seen.revision).await;
+        assert_ne!(now.cluster_id, seen.cluster_id);
         seen = now;
+        server.server.kill();
     }
+    restart_from(&site, &mut server, SNAPSHOT);
+    let seen = assert_watch_is_compacted(&server.root().await, seen.revision).await;
     assert_eq!(run(&site, &server, "acme", "get k"), "k\nv\n");
     let mut audit = ctl_of(&site, &server, "acme", "tenant audit --since=2000");
     assert_fails(outcome(&mut audit), "Gap (restore)");
+
+    // The clients of `default` continue in a new tenant.
+    run(&site, &server, "default", "tenant create copy --out=copy");
+    run(
+        &site,
+        &server,
+        "copy",
+        "restore tenant copy all.db --tenant=default",
+    );
+    let files = |name: &str| site.path(&format!("copy/client.{name}"));
+    let settings = ClientTlsSettings {
+        ca_file: Some(site.path("ca.crt")),
+        cert_file: Some(files("crt")),
+        key_file: Some(files("key")),
+        alpn: vec!["h2".to_owned()],
+        ..ClientTlsSettings::default()
+    };
+    let copy = Dial::tls(server.port, ClientTls::load(&settings).unwrap());
+    assert_watch_is_compacted(&copy.raw().await.unwrap(), seen.revision).await;
+}
+
+#[test]
+fn a_revision_above_the_clock_rises_by_the_step() {
+    holdfast_only!();
+    const STEP: i64 = 1_000_000_000_000;
+    let site = Site::new();
+    let mut server = saved(&site);
+    let revision = |server: &TlsServer<'_>, tenant| {
+        let read: Value =
+            serde_json::from_str(&run(&site, server, tenant, "get k -w json")).unwrap();
+        read["header"]["revision"].as_i64().unwrap()
+    };
+    // Release 0.2.0 has raised revisions about this far.
+    server.server.kill();
+    let bump = "--bump-revision=1800000000000000 --mark-compacted";
+    restart_from(&site, &mut server, &format!("{SNAPSHOT} {bump}"));
+    let high = revision(&server, "acme");
+    assert_eq!(high, 1_800_000_000_000_002);
+    run(&site, &server, "acme", "snapshot save acme.db");
+    run(&site, &server, "default", "tenant create copy --out=copy");
+    run(&site, &server, "copy", "restore tenant copy acme.db");
+    // The keys of a restored tenant take a few revisions.
+    assert!((0..10).contains(&(revision(&server, "copy") - high - STEP)));
+    server.server.kill();
+    restart_from(&site, &mut server, "restore cluster acme.db");
+    assert_eq!(revision(&server, "default"), high + STEP);
+}
+
+#[tokio::test]
+async fn members_need_one_new_restore_time_for_an_archive_and_a_late_one_names_the_timeline() {
+    holdfast_only!();
+    let site = Site::new();
+    let (mut server, flags) = backed_up(&site);
+    create(&site, &server, "acme");
+    let early = passed_second().await;
+    run(&site, &server, "acme", "put k later");
+    server.server.terminate();
+    let first = timeline(&site.path(""))
+        .file_name()
+        .unwrap()
+        .display()
+        .to_string();
+    let restore = |name: &str, more: &str| {
+        let _ = fs::remove_dir_all(site.path(&format!("{name}.etcd")));
+        let member = format!("--name={name} --initial-advertise-peer-urls=https://{name}.test:1");
+        let output = offline(
+            &site,
+            &format!("restore cluster {flags} {member} --initial-cluster={MEMBERS} {more}"),
+        )?;
+        Ok(output
+            .split_once("of the new cluster")
+            .unwrap()
+            .1
+            .to_owned())
+    };
+    assert_fails(restore("b", ""), "--restore-time is missing");
+    assert_fails(
+        restore("b", &format!("--restore-time={early}")),
+        "--restore-time is before",
+    );
+    let time = format!("--restore-time={}", passed_second().await);
+    let cluster = restore("b", &time).unwrap();
+    assert_eq!(restore("c", &time).unwrap(), cluster);
+    // Only members with the same tenants form a cluster.
+    let other = restore("c", &format!("{time} --exclude=acme")).unwrap();
+    assert_ne!(other.lines().next(), cluster.lines().next());
+
+    // A cluster that was restored with this time writes a new timeline.
+    restart_from(
+        &site,
+        &mut server,
+        &format!("restore cluster {flags} {time}"),
+    );
+    server.server.terminate();
+    assert_fails(restore("c", &time), "give the --timeline that they printed");
+    assert_eq!(
+        restore("c", &format!("{time} --timeline={first}")).unwrap(),
+        cluster
+    );
 }
 
 #[test]
@@ -210,92 +340,4 @@ fn a_snapshot_that_went_through_etcdutl_restores_all_tenants_or_fails() {
     );
     assert!(output.contains("An etcd has changed"), "{output}");
     assert_eq!(run(&site, &server, "acme", "get k"), "k\nv\n");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_backups_of_default_and_of_the_tenant_list_block_no_other_tenant() {
-    holdfast_only!();
-    let site = Site::new();
-    let (url, key) = (
-        format!("--backup-url=file://{}", site.path("backups").display()),
-        site.backup_key(),
-    );
-    let mut server = site.strict(&[&url, &key, "--backup-interval=200ms"]);
-    let backup = |arguments: &str| offline(&site, &format!("backup {arguments} {url} {key}"));
-    let has = async |text: &str| {
-        eventually(3 * PATIENCE, text, async || {
-            backup("verify").ok()?.find(text)
-        })
-        .await;
-    };
-    create(&site, &server, "early");
-    has("early: revision 2").await;
-    // A clean stop also uploads the registration of the tenant's CA.
-    server.server.terminate();
-    let timeline = timeline(&site.path(""));
-    let intact = files(&timeline.join("tenants"));
-    server.server.restart();
-    create(&site, &server, "late");
-    has("late: revision 2").await;
-    server.server.terminate();
-
-    // Remove the backup of `default`, whose UID is all zeros.
-    fs::remove_dir_all(timeline.join("0".repeat(32))).unwrap();
-    assert_fails(backup("restore --data-dir=none"), "Tenant default: ");
-    backup("verify --exclude=default").unwrap();
-    // Damage the part of the tenant list that was written after the restart, which has `late`.
-    for file in files(&timeline.join("tenants"))
-        .iter()
-        .filter(|file| !intact.contains(file))
-    {
-        fs::write(file, "damaged").unwrap();
-    }
-    assert_fails(
-        backup("restore --data-dir=none --exclude=default"),
-        "--rebuild-tenant-list",
-    );
-
-    // Member c also excludes `late`, so it must not form a cluster with the other two.
-    let restore = "restore --rebuild-tenant-list --exclude=default";
-    let [a, b, c] =
-        [("default", "a", ""), ("b", "b", ""), ("c", "c", ",late")].map(|(name, host, more)| {
-            let member =
-                format!("--name={name} --initial-advertise-peer-urls=https://{host}.test:1");
-            let output = backup(&format!(
-                "{restore}{more} {member} --initial-cluster={MEMBERS}"
-            ))
-            .unwrap();
-            output
-                .split_once("of the new cluster")
-                .unwrap()
-                .1
-                .to_owned()
-        });
-    assert!(
-        a == b && b != c,
-        "only the same tenants make one cluster: {a}{b}{c}"
-    );
-
-    // `late` has its keys, but its CA must be registered again.
-    let output = restart_from(&site, &mut server, &format!("backup {restore} {url} {key}"));
-    assert!(
-        output.contains("default: left out") && output.contains("late accepts no client"),
-        "{output}"
-    );
-    assert_eq!(run(&site, &server, "early", "get k"), "k\nv\n");
-    let register = "tenant register-client-ca late late/client-ca.crt --ca-key=late/client-ca.key";
-    run(&site, &server, "default", register);
-    assert_eq!(run(&site, &server, "late", "get k"), "k\nv\n");
-
-    // The tenants are found even without any tenant list.
-    fs::remove_dir_all(timeline.join("tenants")).unwrap();
-    let id = timeline.file_name().unwrap().display();
-    let output = backup(&format!(
-        "verify --rebuild-tenant-list --exclude=default --timeline={id}"
-    ))
-    .unwrap();
-    assert!(
-        output.contains("are lost") && output.contains("early: revision 2"),
-        "{output}"
-    );
 }

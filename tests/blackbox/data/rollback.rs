@@ -1,4 +1,4 @@
-//! Tests of `holdfastctl tenant rollback`, which resets one tenant to a backup in a running
+//! Tests of `holdfastctl restore tenant`, which resets one tenant to a backup in a running
 //! cluster. The command first *stages* the backup's keys in parts (`ImportStage`), unseen by
 //! clients. Its *commit* (`ImportCommit`, not Raft's commit) then replaces the tenant's keys.
 
@@ -51,7 +51,7 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
     }
     let before = raw.revision().await;
     let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k")).await;
-    run("tenant rollback inside --snapshot=own.db");
+    run("restore tenant inside own.db");
     let ended = watch.next().await;
     assert!(
         ended.events.is_empty() && ended.compact_revision > before,
@@ -139,22 +139,18 @@ fn only_a_tenants_root_rolls_it_back_and_only_to_its_own_part_of_a_snapshot() {
     ] {
         run("acme", arguments);
     }
-    let rollback = format!("tenant rollback acme --snapshot=all.db {key}");
+    let rollback = format!("restore tenant acme all.db {key}");
     for (caller, arguments, reason) in [
         // The platform's root is no user of the tenant.
-        ("default", rollback.clone(), "Only the root of a tenant"),
+        ("default", rollback.clone(), "are of tenant \"default\""),
         // The reused name must not give the attacker the victim's part of the snapshot.
-        (
-            "old",
-            rollback.replace(" acme", " old"),
-            "no tenant with the UID",
-        ),
+        ("old", rollback.replace(" acme", " old"), "it has no tenant"),
         ("acme", rollback.replace(&key, ""), "give --backup-key-file"),
         // A caller that gives the backup key must not get a substituted, unencrypted file.
         (
             "acme",
             rollback.replace("all.db", "forged.db"),
-            "does not protect",
+            "was not saved with a backup key",
         ),
     ] {
         let refused = outcome(&mut ctl_of(&site, &server, caller, &arguments)).unwrap_err();
@@ -192,9 +188,7 @@ async fn the_continuous_backup_rolls_a_tenant_back_and_continues() {
         )
         .await;
         run("put k bad");
-        run(&format!(
-            "tenant rollback acme {url} {key} --revision={revision}"
-        ));
+        run(&format!("restore tenant acme {url} {key} --at={revision}"));
         assert_eq!(run("get k"), format!("k\n{value}\n"));
     }
 }
@@ -209,7 +203,7 @@ fn a_rollback_of_default_keeps_the_administrators_of_the_platform() {
     run("user add ops --no-password");
     run("user grant-role ops holdfast:platform-admin");
     run("snapshot save all.db");
-    run("tenant rollback default --snapshot=all.db --with-users");
+    run("restore tenant default all.db --with-users");
     assert!(run("user get ops").contains("holdfast:platform-admin"));
 }
 
@@ -243,7 +237,7 @@ fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
     run("acme", "snapshot save acme.db");
     let used = |tenant| run(tenant, "user limit alice -w json");
     let expected = used("acme");
-    run("copy", "snapshot restore acme.db --to-tenant=copy");
+    run("copy", "restore tenant copy acme.db --with-users");
     assert_eq!(used("copy"), expected);
 
     // A recreated user has used no quota. A rollback charges the key to the user of that name.
@@ -251,12 +245,9 @@ fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
     run("copy", "user add alice --no-password");
     run("copy", "user limit alice quota-bytes=9000");
     assert_ne!(used("copy"), expected);
-    run("copy", "tenant rollback copy --snapshot=acme.db");
+    run("copy", "restore tenant copy acme.db");
     assert_eq!(used("copy"), expected);
-    run(
-        "copy",
-        "tenant rollback copy --snapshot=acme.db --with-users",
-    );
+    run("copy", "restore tenant copy acme.db --with-users");
     assert_eq!(used("copy"), expected);
 }
 
@@ -272,7 +263,7 @@ fn a_rollback_with_too_many_users_changes_neither_keys_nor_users() {
     run("acme", "put k new");
     run("acme", "snapshot save acme.db");
     run("small", "put k old");
-    let rollback = "tenant rollback small --snapshot=acme.db --with-users";
+    let rollback = "restore tenant small acme.db --with-users";
     let refused = outcome(&mut ctl_of(&site, &server, "small", rollback)).unwrap_err();
     assert!(refused.contains("too many users"), "{refused}");
     assert_eq!(run("small", "get k"), "k\nold\n");

@@ -1,10 +1,10 @@
-//! `holdfastctl tenant rollback --with-users` replaces keys and users together, or neither.
+//! `holdfastctl restore tenant --with-users` replaces keys and users together, or neither.
 
 use super::{ctl_of, run};
 use holdfast_harness::{PATIENCE, Running, eventually, holdfast_only, outcome, security::Site};
 use std::fs;
 
-const ROLLBACK: &str = "tenant rollback acme --snapshot=acme.db --with-users";
+const ROLLBACK: &str = "restore tenant acme acme.db --with-users";
 
 #[tokio::test]
 async fn a_rollback_replaces_the_users_although_its_client_is_killed_after_the_commit() {
@@ -29,7 +29,7 @@ async fn a_rollback_replaces_the_users_although_its_client_is_killed_after_the_c
     run("access apply -f access.yaml");
 
     let mut command = Running::start(&mut ctl_of(&site, &server, "acme", ROLLBACK));
-    command.wait_for_line("The rollback is committed");
+    command.wait_for_line("The restore is committed");
     command.process.kill().unwrap();
     let read = async || outcome(&mut ctl_of(&site, &server, "acme", "get k")).ok();
     assert_eq!(

@@ -49,10 +49,7 @@ impl Store {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = ctl(
-            self.folder.path(),
-            &format!("backup {arguments} {}", self.flags),
-        );
+        let mut command = ctl(self.folder.path(), &format!("{arguments} {}", self.flags));
         command.envs(self.variables.iter().cloned());
         command
     }
@@ -83,13 +80,14 @@ impl Store {
         })
         .await;
         let revision = raw.revision().await;
-        wait_for_revision(|| self.command("list --tenant=inside"), revision).await;
+        wait_for_revision(|| self.command("backup list --tenant=inside"), revision).await;
         eventually(3 * PATIENCE, "all tenants have a backup", async || {
-            outcome(&mut self.command("verify")).ok()
+            outcome(&mut self.command("backup verify")).ok()
         })
         .await;
         drop(server);
-        let restored = restored_platform(self.folder.path(), &mut self.command("restore")).unwrap();
+        let restored =
+            restored_platform(self.folder.path(), &mut self.command("restore cluster")).unwrap();
         let raw = restored.raw().await;
         assert!(raw.revision().await >= revision);
         for number in 0..values {
@@ -100,7 +98,7 @@ impl Store {
     /// Checks that `backup list` fails with `expected` if the environment `variable` has `value`.
     #[track_caller]
     fn check_refusal(&self, variable: &str, value: &str, expected: &str) {
-        let output = outcome(self.command("list").env(variable, value)).unwrap_err();
+        let output = outcome(self.command("backup list").env(variable, value)).unwrap_err();
         assert!(output.contains(expected), "{output}");
     }
 }
@@ -115,7 +113,11 @@ async fn a_store_that_needs_equal_parts_gets_a_large_backup_and_is_read_without_
     bucket.lock().unwrap().is_read_only = true;
     // This exceeds the retries of one request.
     bucket.lock().unwrap().failing_downloads = 5;
-    for arguments in ["verify", "restore --tenant=neighbour --output=neighbour.db"] {
+    for arguments in [
+        "backup verify",
+        "backup export --tenant=neighbour --output=neighbour.db",
+        "restore cluster --data-dir=data",
+    ] {
         outcome(&mut store.command(arguments)).unwrap();
     }
 }
@@ -129,12 +131,6 @@ async fn plain_http_required_checksums_and_single_deletes_need_no_variables() {
     store
         .check_round_trip(0, || bucket.lock().unwrap().deletions > 0)
         .await;
-    let mut restore = store.command("restore");
-    let refused = restored_platform(
-        store.folder.path(),
-        restore.env("AWS_CHECKSUM_ALGORITHM", "none"),
-    );
-    assert!(refused.is_err_and(|output| output.contains("InvalidRequest")));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! A tenant moves to another cluster, by a snapshot and while it runs.
 
 use super::{
-    archive::{files, list, timeline, wait_for_revision},
-    ctl_of, run,
+    archive::{list, tenant_files, wait_for_revision},
+    ctl_of, run, with_history,
 };
 use holdfast_harness::{
     PATIENCE, Running, encryption_key_flag, eventually, holdfast_only, outcome,
@@ -33,6 +33,11 @@ pub(super) fn observe(site: &Site, server: &TlsServer<'_>, tenant: &str) -> Stri
         .filter(|line| !is_of_server(line))
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+/// What `restore tenant --with-users` keeps of a tenant: keys, values, users and roles.
+pub(super) fn contents(site: &Site, server: &TlsServer<'_>, tenant: &str) -> [String; 3] {
+    ["get \u{1} --from-key", "user list", "role list"].map(|line| run(site, server, tenant, line))
 }
 
 pub(super) fn fill(site: &Site, server: &TlsServer<'_>, tenant: &str) {
@@ -83,35 +88,21 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     run(&second, &new, "neighbour", "put a other");
     let untouched = ["default", "neighbour"].map(|tenant| observe(&second, &new, tenant));
 
-    // First, restore the snapshot. This needs the root of an empty tenant with enough quota.
+    // First, restore the snapshot. This needs the root of a tenant with enough quota.
     let restore = |tenant| {
         format!(
-            "snapshot restore {} --to-tenant={tenant}",
+            "restore tenant {tenant} {} --with-users",
             first.path("acme.db").display()
         )
     };
     for (caller, tenant, reason) in [
         ("default", "restored", "are of tenant \"default\""),
-        ("neighbour", "neighbour", "only be kept in a new tenant"),
-        ("small", "small", "database space exceeded"),
+        ("small", "small", "The limit bytes is 100"),
     ] {
         let refused = outcome(&mut ctl_of(&second, &new, caller, &restore(tenant))).unwrap_err();
         assert!(refused.contains(reason), "{refused}");
     }
     run(&second, &new, "restored", &restore("restored"));
-    // A user that exists in the target is not replaced.
-    run(
-        &second,
-        &new,
-        "default",
-        "tenant create prepared --out=prepared",
-    );
-    run(&second, &new, "prepared", "user add alice --no-password");
-    let output = run(&second, &new, "prepared", &restore("prepared"));
-    assert!(
-        output.contains("\"alice\" exists in the target, and stays"),
-        "{output}"
-    );
     // Second, migrate from the running tenant.
     let files = [
         ("cacert", "ca.crt"),
@@ -138,10 +129,14 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     // After a crash, both copies equal the original, and the other tenants are unchanged.
     new.server.kill();
     new.server.restart();
+    assert_eq!(
+        observe(&second, &new, "migrated"),
+        observe(&first, &old, "acme")
+    );
     for tenant in ["restored", "migrated"] {
         assert_eq!(
-            observe(&second, &new, tenant),
-            observe(&first, &old, "acme")
+            contents(&second, &new, tenant),
+            contents(&first, &old, "acme")
         );
         for arguments in ["user limit alice", "user get alice --detail"] {
             assert_eq!(
@@ -186,20 +181,19 @@ async fn all_tenants_are_restored_from_the_continuous_backup() {
     let data = server.server.data_dir();
     std::fs::remove_dir_all(&data).unwrap();
 
-    let restore = |arguments: &str| {
-        outcome(&mut super::ctl(
-            &site.path(""),
-            &format!("backup restore {url} {arguments}"),
-        ))
-    };
-    assert!(
-        restore("--revision=3 --output=acme.db")
-            .unwrap_err()
-            .contains("need --tenant")
-    );
-    restore("--tenant=acme --revision=6 --output=acme.db").unwrap();
+    let ctl = |arguments: &str| super::ctl(&site.path(""), &format!("{arguments} {url}"));
+    let refusal = outcome(&mut ctl("backup export --at=3 --output=acme.db")).unwrap_err();
+    assert!(refusal.contains("needs a single --tenant"), "{refusal}");
+    outcome(&mut ctl(
+        "backup export --tenant=acme --at=6 --output=acme.db",
+    ))
+    .unwrap();
     let key = encryption_key_flag(&site.path(""));
-    let output = restore(&format!("{key} --data-dir={}", data.display())).unwrap();
+    let mut restore = ctl(&format!(
+        "restore cluster {key} --data-dir={}",
+        data.display()
+    ));
+    let output = outcome(with_history(&mut restore)).unwrap();
     assert!(output.contains("Restored 3 tenants"), "{output}");
     server.server.restart();
     assert_eq!(
@@ -214,12 +208,7 @@ async fn all_tenants_are_restored_from_the_continuous_backup() {
         "default",
         "tenant create earlier --out=earlier",
     );
-    run(
-        &site,
-        &server,
-        "earlier",
-        "snapshot restore acme.db --to-tenant=earlier",
-    );
+    run(&site, &server, "earlier", "restore tenant earlier acme.db");
     assert_eq!(uid(&server, "acme"), uid_before);
     assert_ne!(uid(&server, "earlier"), uid_before);
     assert_eq!(
@@ -255,7 +244,7 @@ async fn a_restore_keeps_a_deleted_tenant_and_no_alarm_for_the_quota() {
     eventually(PATIENCE, "the alarm is raised", is_raised).await;
     server.server.terminate();
     std::fs::remove_dir_all(server.server.data_dir()).unwrap();
-    let mut restore = super::ctl(&site.path(""), &format!("backup restore {url} --data-dir"));
+    let mut restore = super::ctl(&site.path(""), &format!("restore cluster {url} --data-dir"));
     let output = outcome(restore.arg(server.server.data_dir())).unwrap();
     server.server.restart();
     assert_eq!(run(&site, &server, "full", "alarm list"), "");
@@ -281,14 +270,14 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     run(&site, &server, "default", "tenant create acme");
     let of_acme = format!("{url} {} --tenant=acme", site.backup_key());
     let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["uid"];
-    let directory = timeline(&site.path("")).join(id.as_str().unwrap());
+    let files = || tenant_files(&site.path(""), id.as_str().unwrap());
     // The tenant's last change becomes older than the retention.
     tokio::time::sleep(AGE).await;
-    assert!(!files(&directory).is_empty());
+    assert!(!files().is_empty());
 
     let removed_at = Instant::now();
     run(&site, &server, "default", "tenant delete acme --grace=0s");
-    let is_deleted = || async { files(&directory).is_empty().then_some(()) };
+    let is_deleted = || async { files().is_empty().then_some(()) };
     eventually(3 * PATIENCE, "the backup is deleted", is_deleted).await;
     assert!(removed_at.elapsed() >= AGE);
 }
@@ -311,7 +300,7 @@ async fn an_import_needs_no_gaps_while_others_write() {
         &site,
         &server,
         "copy",
-        "snapshot restore all.db --to-tenant=copy",
+        "restore tenant copy all.db --tenant=default",
     );
     let restoring = std::thread::spawn(move || outcome(&mut restore));
     while !restoring.is_finished() {

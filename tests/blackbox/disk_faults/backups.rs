@@ -8,7 +8,7 @@ use holdfast_harness::{
     wire::put,
 };
 use rustix::io::Errno;
-use std::{fs, path::Path, process::Command};
+use std::{fs, os::unix::process::CommandExt, path::Path, process::Command};
 
 const VALUE_BYTES: usize = 1 << 20;
 
@@ -63,9 +63,11 @@ async fn a_restore_of_several_batches_is_durable_or_leaves_nothing() {
     outcome(&mut save(&server, &file)).unwrap();
     let restore = || {
         let mut restore = snapshot("restore", &file);
+        // Under this name, the program keeps the revisions, so that the hashes can be compared.
+        restore.arg0("etcdutl");
         restore
             .arg(encryption_key_flag(folder.path()))
-            .args(["--ignore-other-restores", "--data-dir"]);
+            .arg("--data-dir");
         outcome(restore.arg(disk.data()).envs(disk.environment()))
     };
     for (fault, reason) in [

@@ -191,10 +191,10 @@ async fn search_cluster(is_encrypted: bool) {
     for (tenant, name) in [(Tenant::Default, "default"), (Tenant::Inside, "inside")] {
         let last = plant(&cluster.client(tenant, leader, "root")).await;
         search.check_running(&cluster);
-        let export = format!("--tenant={name} --revision={last} --output={name}.db");
+        let export = format!("--tenant={name} --at={last} --output={name}.db");
         ctl(
             folder,
-            &format!("backup restore {url} {backup_key} {export}"),
+            &format!("backup export {url} {backup_key} {export}"),
         )
         .await;
     }
@@ -220,14 +220,14 @@ async fn search_cluster(is_encrypted: bool) {
     } else {
         "all.db --tenant=default"
     };
-    for (command, source) in [("snapshot", file), ("backup", url.as_str())] {
+    for (name, source) in [("snapshot", file), ("backup", url.as_str())] {
         ctl(
             folder,
-            &format!("{command} restore {source} {keys} --data-dir={command}"),
+            &format!("restore cluster {source} {keys} --data-dir={name}"),
         )
         .await;
-        search.add_keys_of(&folder.join(command));
-        search.check(&files(&folder.join(command)), &[]);
+        search.add_keys_of(&folder.join(name));
+        search.check(&files(&folder.join(name)), &[]);
     }
 
     // Search the directories of killed members, the archive, and temporary files.

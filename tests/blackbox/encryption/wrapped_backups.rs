@@ -38,15 +38,10 @@ async fn backups_continue_while_vault_is_sealed_and_the_recovery_key_restores_th
     );
     let recovery = format!("--encryption-recovery-key-file={}", path("public.pem"));
     let mut server = site.strict(&[&url, &key, &recovery, "--backup-interval=1h"]);
-    let backup = |arguments: &str| {
-        outcome(&mut ctl(
-            &site.path(""),
-            &format!("backup {arguments} {url}"),
-        ))
-    };
-    let verify = format!("verify {key}");
+    let run = |arguments: &str| outcome(&mut ctl(&site.path(""), &format!("{arguments} {url}")));
+    let verify = format!("backup verify {key}");
     wait_until("the first manifest", || {
-        backup("verify").is_err_and(|output| output.contains("transit/backups version 1"))
+        run("backup verify").is_err_and(|output| output.contains("transit/backups version 1"))
     });
 
     vault.run("operator seal");
@@ -58,9 +53,9 @@ async fn backups_continue_while_vault_is_sealed_and_the_recovery_key_restores_th
             .unwrap();
     }
     server.server.terminate();
-    assert_has(&backup(&verify).unwrap_err(), "sealed");
-    let restored = backup("restore --backup-key=recovery:private.pem --data-dir=restored");
+    assert_has(&run(&verify).unwrap_err(), "sealed");
+    let restored = run("restore cluster --backup-key=recovery:private.pem --data-dir=restored");
     assert_has(&restored.unwrap(), "with 7 keys");
     vault.unseal();
-    wait_until("Vault opens the backup", || backup(&verify).is_ok());
+    wait_until("Vault opens the backup", || run(&verify).is_ok());
 }

@@ -10,6 +10,8 @@ use holdfast_harness::{
 };
 use std::{collections::BTreeMap, fs, path::PathBuf, process::Command, time::Instant};
 
+pub(super) type Files = BTreeMap<PathBuf, Vec<u8>>;
+
 #[derive(Default)]
 pub(super) struct Archive(Site);
 
@@ -28,31 +30,41 @@ impl Archive {
         self.0.backup_key()
     }
 
-    /// The arguments of a subcommand of `holdfastctl backup`.
-    pub(super) fn command(&self, subcommand: &str) -> String {
-        format!("backup {subcommand} {} {}", self.url(), self.key())
-    }
-
-    /// The arguments that restore its tenants into a running cluster.
-    pub(super) fn restore_into(&self, target: &Side) -> String {
-        self.command(&format!("restore-into {} --source-is-gone --fleet-cert-file=fleet.crt --fleet-key-file=fleet.key --fleet-trusted-ca-file=ca.crt", target.gate.urls.join(",")))
-    }
-
-    /// The directory with the manifests of each timeline.
-    pub(super) fn manifest_directories(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.0.path("backups")).unwrap();
-        let all = entries.map(|entry| entry.unwrap().path().join("manifest"));
-        all.filter(|path| path.is_dir()).collect()
+    /// The arguments of a command of `holdfastctl` that reads this archive.
+    pub(super) fn command(&self, command: &str) -> String {
+        format!("{command} {} {}", self.url(), self.key())
     }
 
     /// The ids of the timelines, in any order.
     pub(super) fn timelines(&self) -> Vec<String> {
-        let id = |path: &PathBuf| Some(path.parent()?.file_name()?.to_str()?.to_owned());
-        self.manifest_directories().iter().filter_map(id).collect()
+        let entries = fs::read_dir(self.0.path("backups")).unwrap();
+        let all = entries.map(|entry| entry.unwrap());
+        all.filter(|entry| entry.path().join("manifest").is_dir())
+            .map(|entry| entry.file_name().into_string().unwrap())
+            .collect()
+    }
+
+    /// Damages the data of the tenant with this UID, except for the files in `kept`.
+    pub(super) fn damage_tenant(&self, uid: &str, kept: &Files) {
+        self.damage_directory(uid, kept);
+    }
+
+    /// Damages the list of tenants, except for the files in `kept`.
+    pub(super) fn damage_tenant_list(&self, kept: &Files) {
+        self.damage_directory("tenants", kept);
+    }
+
+    fn damage_directory(&self, name: &str, kept: &Files) {
+        let mut files = self.files();
+        files.retain(|path, _| path.iter().any(|part| part == name) && !kept.contains_key(path));
+        assert!(!files.is_empty(), "{name} has no file to damage");
+        for path in files.keys() {
+            fs::write(path, "damaged").unwrap();
+        }
     }
 
     /// All files, with their contents.
-    pub(super) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+    pub(super) fn files(&self) -> Files {
         let (mut files, mut paths) = (BTreeMap::new(), vec![self.0.path("backups")]);
         while let Some(path) = paths.pop() {
             match fs::read_dir(&path) {
@@ -75,6 +87,11 @@ impl Archive {
 
     /// Waits until the archive has all earlier changes of all tenants.
     pub(super) async fn wait_current(&self, side: &Side) {
+        self.wait_current_with(side, "").await;
+    }
+
+    /// Like [`Self::wait_current`], with further flags of `backup verify`.
+    pub(super) async fn wait_current_with(&self, side: &Side, flags: &str) {
         let started_at = Instant::now();
         let admin = side.admin();
         eventually(3 * PATIENCE, "the backup is up to date", async || {
@@ -84,7 +101,7 @@ impl Archive {
             // before a tenant's first backup, and would then never be covered.
             let offset = format!("{} seconds", 1 - started_at.elapsed().as_secs() as i64 / 2);
             let second = outcome(Command::new("date").args(["-ud", &offset, "+%FT%TZ"])).unwrap();
-            let verify = self.command(&format!("verify --at={}", second.trim()));
+            let verify = self.command(&format!("backup verify {flags} --at={}", second.trim()));
             outcome(&mut side.ctl(Tenant::Default, &verify)).ok()
         })
         .await;

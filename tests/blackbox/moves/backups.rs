@@ -75,7 +75,7 @@ async fn check(site: &Site, (side, name): (&Side, &str), is_served: bool) {
 
     let flags = format!("{} {key}", archive(site, name));
     eventually(3 * PATIENCE, "the backup is up to date", async || {
-        let found = restored(site, side, &format!("backup restore {flags}"));
+        let found = restored(site, side, &format!("restore cluster {flags}"));
         eprintln!("the backup of {name} has {found:?}");
         (found == expected).then_some(())
     })

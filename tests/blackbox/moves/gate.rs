@@ -41,8 +41,6 @@ pub(crate) async fn phase_at(admin: &Raw) -> MovePhase {
 /// When a [`Gate`] stops forwarding. A gate that has closed stays closed until a new rule is set.
 pub(crate) enum Rule {
     Open,
-    /// Opens after it has called this, at the first bytes of a connection.
-    OpenAfter(Box<dyn Fn() + Send>),
     /// Closes when the cluster of this administrator is in this phase.
     CloseIn(MovePhase, Box<Raw>),
     CloseAfterBytes(usize),
@@ -116,11 +114,6 @@ async fn permits(rule: &Mutex<Rule>, length: usize) -> bool {
     let mut rule = rule.lock().await;
     let is_open = match &mut *rule {
         Rule::Open => true,
-        Rule::OpenAfter(action) => {
-            action();
-            *rule = Rule::Open;
-            true
-        }
         Rule::CloseIn(phase, admin) => phase_at(admin).await != *phase,
         Rule::CloseAfterBytes(left) => {
             *left = left.saturating_sub(length);

@@ -1,31 +1,48 @@
-//! `backup restore-into` brings the tenants of a lost cluster into one that runs.
+//! `restore site` brings the tenants of a lost cluster into one that runs. The newest state of an
+//! archive serves at once, and all other states arrive suspended.
 
 use super::{
-    archive::{Archive, backed_up_pair},
+    archive::{Archive, Files, backed_up_pair},
     backups::next_second,
     client::Client,
     gate::{Rule, record},
     revocations::{assert_revoked, create_acme, root_of, run},
-    side::{Side, succeeds},
+    side::{Side, pair_with, succeeds},
 };
-use holdfast_certs::Issued;
+use holdfast_certs::{CaCertificate, Issued};
 use holdfast_doubles::TestCa;
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Running,
     access::serial,
     cluster::{ClusterOptions, Tenant},
-    eventually, holdfast_only, outcome, watch_prefix,
+    eventually, holdfast_only, watch_prefix,
     wire::{get, put, revision},
 };
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
-use std::fs;
+use std::{fs, future::ready, process::Command, time::SystemTime};
 
-/// Expects a failure, with `text` in either output.
+const NOT_NEWEST: &str = "this is not known to be the newest state";
+
+/// Expects success or failure, with `text` in either output. Returns both outputs.
 #[track_caller]
-fn assert_refused(target: &Side, arguments: &str, text: &str) {
-    let ended = target.ctl(Tenant::Default, arguments).output().unwrap();
+fn assert_ends(mut command: Command, is_success: bool, text: &str) -> String {
+    let ended = command.output().unwrap();
     let output = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
-    assert!(!ended.status.success() && output.contains(text), "{output}");
+    assert!(
+        ended.status.success() == is_success && output.contains(text),
+        "expected {text:?} and success {is_success}: {output}"
+    );
+    output
+}
+
+#[track_caller]
+fn assert_restores(target: &Side, flags: &str, text: &str) -> String {
+    assert_ends(target.restore_site(flags), true, text)
+}
+
+#[track_caller]
+fn assert_refused(target: &Side, flags: &str, text: &str) -> String {
+    assert_ends(target.restore_site(flags), false, text)
 }
 
 /// Asserts that a watch which resumes after revision `seen` is cancelled as compacted.
@@ -36,6 +53,113 @@ async fn assert_must_list_again(root: &Raw, seen: i64) {
     };
     let ended = RawWatch::on(root, resumed).await.0.next().await;
     assert!(ended.canceled && ended.compact_revision > seen, "{ended:?}");
+}
+
+async fn revoke(root: &Raw, leaked: &Issued) {
+    let serials = vec![serial(&leaked.serial_hex)];
+    root.revoke_credentials(serials).await.unwrap();
+}
+
+async fn assert_leaked_is_refused(side: &Side, member: usize, leaked: &Issued) {
+    let thief = Client::new(side, member, leaked).connect().await.unwrap();
+    assert_revoked(thief.range(get("k")).await);
+}
+
+/// Restores `acme`, which must arrive suspended for this reason, with exactly this CA and these
+/// revocations. Resumes it, and returns a connection of its root.
+async fn restore_suspended(
+    target: &Side,
+    flags: &str,
+    reason: &str,
+    (ca, revoked): (&TestCa, &[&Issued]),
+) -> Box<Raw> {
+    let flags = format!("{flags} --accept=backup --tenant=acme");
+    let output = assert_restores(target, &flags, &format!("It arrives suspended: {reason}"));
+    let parsed = CaCertificate::parse_all(ca.cert_pem().as_bytes(), SystemTime::now()).unwrap();
+    let mut expected = vec![
+        format!("CA with the key {}", hex::encode(parsed[0].key_sha256)),
+        format!("Revocations: {}\n", revoked.len()),
+        "tenant resume acme".to_owned(),
+    ];
+    let serials = revoked
+        .iter()
+        .map(|it| it.serial_hex.trim_start_matches('0'));
+    expected.extend(serials.map(str::to_owned));
+    assert!(
+        expected.iter().all(|it| output.contains(it)),
+        "{expected:?}: {output}"
+    );
+    let record = target.run(Tenant::Default, "tenant get acme -w json");
+    assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
+
+    let owner = Client::new(target, 0, &root_of(ca));
+    eventually(PATIENCE, "a read fails as suspended", async || {
+        let status = owner
+            .connect()
+            .await
+            .ok()?
+            .range(get("k"))
+            .await
+            .unwrap_err();
+        status
+            .message()
+            .contains("the tenant is suspended")
+            .then_some(())
+    })
+    .await;
+    target.run(Tenant::Default, "tenant resume acme");
+    let root = owner.wait_accepted().await;
+    root.put(put("resumed", "")).await.unwrap();
+    for leaked in revoked {
+        assert_leaked_is_refused(target, 0, leaked).await;
+    }
+    root
+}
+
+/// A source with this archive and the tenant `acme`, a target without backups, and acme's CA.
+async fn acme_pair(archive: &Archive) -> (Side, Side, TestCa) {
+    let (source, target) = Box::pin(pair_with(1, archive.options(), ClusterOptions::new())).await;
+    let ca = TestCa::new("acme").unwrap();
+    create_acme(&source, &ca).await;
+    (source, target, ca)
+}
+
+/// The flag `--at` for a second that the archive has, after all earlier and before all later
+/// changes.
+async fn covered_second(archive: &Archive, source: &Side) -> String {
+    archive.wait_current(source).await;
+    let at = format!("--at={}", next_second());
+    archive.wait_current(source).await;
+    at
+}
+
+/// Makes a new CA the only one of the owner's tenant.
+fn replace_ca(side: &Side, owner: &Client) -> TestCa {
+    let ca = TestCa::new("next").unwrap();
+    ca.itself().write(&side.path(""), "next").unwrap();
+    run(
+        owner,
+        "tenant set-client-ca next.crt --ca-key=next.key --force",
+    );
+    ca
+}
+
+fn uid_of(side: &Side, name: &str) -> String {
+    let described = side.run(Tenant::Default, &format!("tenant get {name}"));
+    let mut words = described.split_whitespace();
+    let is_uid = |word: &&str| {
+        word.len() >= 32 && word.chars().all(|it| it == '-' || it.is_ascii_hexdigit())
+    };
+    words.find(is_uid).unwrap().to_owned()
+}
+
+async fn remove_acme(side: &Side) {
+    side.run(Tenant::Default, "tenant delete acme --force --grace=0s");
+    let is_gone = || !side.run(Tenant::Default, "tenant list").contains("acme");
+    eventually(PATIENCE, "acme is removed", || {
+        ready(is_gone().then_some(()))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -49,9 +173,7 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
     create_acme(&source, &ca).await;
     let (owner, leaked, value) = (root_of(&ca), root_of(&ca), "v".repeat(300_000));
     let root = Client::new(&source, 0, &owner).wait_accepted().await;
-    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
-        .await
-        .unwrap();
+    revoke(&root, &leaked).await;
     for number in 0..12 {
         root.put(put(&format!("k{}", number % 8), &value))
             .await
@@ -60,14 +182,11 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
     archive.wait_current(&source).await;
     let seen = revision(&root.put(put("late", "")).await.unwrap().header);
     source.cluster.kill(0);
-    let (files, restore) = (
-        archive.files(),
-        archive.restore_into(&target) + " --tenant=acme",
-    );
+    let (files, restore) = (archive.files(), archive.command("--tenant=acme"));
 
     let stall = async |target: &Side| {
         target.gate.set(Rule::CloseAfterBytes(1 << 20)).await;
-        let command = Running::start(&mut target.ctl(Tenant::Default, &restore));
+        let command = Running::start(&mut target.restore_site(&restore));
         target.gate.wait_closed().await;
         command
     };
@@ -91,20 +210,12 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
         let root = Client::new(&target, member, &owner).wait_accepted().await;
         assert_eq!(root.range(get("k3")).await.unwrap().kvs[0].value, value);
         assert_must_list_again(&root, seen).await;
-        let thief = Client::new(&target, member, &leaked)
-            .connect()
-            .await
-            .unwrap();
-        assert_revoked(thief.range(get("k3")).await);
+        assert_leaked_is_refused(&target, member, &leaked).await;
     }
     // A repeated restore does not overwrite later writes.
     let client = Client::new(&target, 1, &owner);
     run(&client, "put k3 changed");
-    assert!(
-        target
-            .run(Tenant::Default, &restore)
-            .contains("has it already")
-    );
+    assert_restores(&target, &restore, "has it already");
     assert!(run(&client, "get k3").contains("changed"));
     let records = client.ctl("tenant audit -w json").output().unwrap().stdout;
     assert!(
@@ -114,7 +225,7 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
     );
     assert!(archive.files() == files, "the archive has changed");
     own.wait_current(&target).await;
-    target.run(Tenant::Default, &own.command("verify --tenant=acme"));
+    target.run(Tenant::Default, &own.command("backup verify --tenant=acme"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,560 +233,300 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
 async fn a_platform_administrator_without_the_keys_gets_no_tenant() {
     holdfast_only!();
     // The target has the same backup key, and must not use it for the caller.
-    let (archive, fleet) = (Archive::default(), TestCa::new("fleet").unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let archive = Archive::default();
+    let options = ClusterOptions::new().flag(archive.key());
+    let (mut source, target) = Box::pin(pair_with(1, archive.options(), options)).await;
     source.run(Tenant::Default, "tenant create trusting");
     archive.wait_current(&source).await;
     source.cluster.kill(0);
-    let options = ClusterOptions::new().flag(archive.key());
-    let target = Box::pin(Side::start(1, options, &[&fleet])).await;
-    target.remove_tenant().await;
-    let restore = archive.restore_into(&target) + " --accept=backup";
+    let restore = archive.command("--accept=backup");
 
     // The caller needs the backup key.
-    fs::write(target.path("guessed.key"), "1a".repeat(32)).unwrap();
-    fs::set_permissions(
-        target.path("guessed.key"),
-        std::os::unix::fs::PermissionsExt::from_mode(0o600),
-    )
-    .unwrap();
-    for key in ["", " --backup-key-file=guessed.key"] {
-        assert_refused(
-            &target,
-            &restore.replace(&format!(" {}", archive.key()), key),
-            "encrypted",
-        );
+    let other = Archive::default();
+    for key in [String::new(), other.key()] {
+        assert_refused(&target, &format!("{} {key}", archive.url()), "encrypted");
     }
     // The caller also needs a fleet certificate. Otherwise a forged backup could take the place of
     // a tenant, and get its clients' writes.
-    let [_, cert, key] = target
-        .cluster
-        .certificates()
-        .client_flags(Tenant::Default, "root");
-    let as_administrator = restore
-        .replace("=fleet.crt", &cert["--cert".len()..])
-        .replace("=fleet.key", &key["--key".len()..]);
-    assert_refused(&target, &as_administrator, "certificate");
+    let certificates = target.cluster.certificates();
+    let [_, cert, key] = certificates.client_flags(Tenant::Default, "root");
+    for credentials in [String::new(), format!("{cert} {key}")] {
+        let command = target.restore_site_as(&credentials, &restore);
+        assert_ends(command, false, "a certificate of that CA");
+    }
     assert!(record(&target.admin()).await.is_none());
 
     // The consent to one platform's CA does not pass to another.
-    TestCa::new("lost platform")
-        .unwrap()
-        .write_cert(&target.path(""), "lost")
-        .unwrap();
     let trusting = format!("{restore} --tenant=trusting");
     assert_refused(&target, &trusting, "lock-out");
     assert_refused(
         &target,
-        &format!("{trusting} --source-ca-file=lost.crt"),
+        &format!("{trusting} --source-ca-file=ca.crt"),
         "lock-out",
     );
-    let same = target.cluster.certificates().client_ca_file();
-    target.run(
-        Tenant::Default,
-        &format!("{trusting} --source-ca-file={}", same.display()),
+    let same = format!(
+        "{trusting} --source-ca-file={}",
+        certificates.client_ca_file().display()
     );
+    assert_restores(&target, &same, "trusting: restored");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
-async fn a_running_source_stops_the_restore_but_a_damaged_or_moving_tenant_fails_alone() {
+async fn a_running_source_stops_the_restore_but_a_damaged_tenant_or_a_taken_name_fails_alone() {
     holdfast_only!();
     let archives = <[Archive; 2]>::default();
     let ((mut source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
-    for name in ["damaged", "sound", "taken"] {
+    for name in ["damaged", "taken"] {
         source.run(
             Tenant::Default,
             &format!("tenant create {name} --out={name}"),
         );
     }
     target.run(Tenant::Default, "tenant create taken");
-    source.hold_for(&target).await;
     archive.wait_current(&source).await;
     let ca = source.cluster.certificates().client_ca_file();
-    let restore = format!(
-        "{} --source-ca-file={}",
-        archive.restore_into(&target),
-        ca.display()
-    );
+    let restore = archive.command(&format!("--source-ca-file={}", ca.display()));
+    assert_refused(&target, &restore, "the source is not gone");
+    let damaged = uid_of(&source, "damaged");
+    source.cluster.kill(0);
+    let output = assert_restores(&target, &format!("{restore} --dry-run"), "a dry run");
+    assert!(output.contains("Tenant inside: revision"), "{output}");
+    assert!(record(&target.admin()).await.is_none());
+
+    archive.damage_tenant(&damaged, &Files::new());
+    let all = format!("{restore} --tenant=damaged,inside,taken");
     assert_refused(
         &target,
-        &restore.replace(" --source-is-gone", ""),
-        "state that",
+        &format!("{all} --dry-run"),
+        "not restored: damaged.",
     );
-    assert_refused(&target, &restore, "the source is not gone");
-    let described = source.run(Tenant::Default, "tenant get damaged");
-    source.cluster.kill(0);
-    let is_uid =
-        |part: &std::ffi::OsStr| part.len() >= 32 && described.contains(part.to_str().unwrap());
-    for path in archive
-        .files()
-        .keys()
-        .filter(|path| path.iter().any(is_uid))
-    {
-        fs::write(path, "damaged").unwrap();
-    }
-
-    // Only `sound` arrives: `inside` was moving, and the target has another tenant named `taken`.
-    let all = format!("{restore} --tenant=damaged,inside,taken,sound");
-    assert_refused(&target, &all, "not restored: damaged, inside, taken.");
-    target.run(Tenant::Default, "tenant get sound");
-    target.run(
-        Tenant::Default,
+    assert_refused(&target, &all, "not restored: damaged, taken.");
+    assert_restores(
+        &target,
         &format!("{restore} --tenant=taken --new-name=free"),
+        "free: restored",
     );
     // A second restore from the same archive repeats no revision of the first.
-    let mut seen = 1;
-    for _ in 0..2 {
-        target.run(
-            Tenant::Default,
-            &format!("{restore} --tenant=inside --force"),
-        );
-        target.serves().await;
-        let root = Box::new(target.root());
-        assert_must_list_again(&root, seen).await;
-        seen = revision(&root.put(put("k", "")).await.unwrap().header);
-        target.remove_tenant().await;
-    }
+    target.serves().await;
+    let seen = revision(&target.root().put(put("k", "")).await.unwrap().header);
+    target.remove_tenant().await;
+    assert_restores(
+        &target,
+        &format!("{restore} --tenant=inside"),
+        "inside: restored",
+    );
+    target.serves().await;
+    assert_must_list_again(&Box::new(target.root()), seen).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
-async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_tenant() {
-    holdfast_only!();
-    let (archive, fleet, ca) = (
-        Archive::default(),
-        TestCa::new("fleet").unwrap(),
-        TestCa::new("acme").unwrap(),
-    );
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    let third = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    source.run(Tenant::Default, "tenant create left --out=left");
-    let next_ca = TestCa::new("next").unwrap();
-    next_ca.itself().write(&source.path(""), "next").unwrap();
-    let (owner, leaked) = (root_of(&next_ca), root_of(&next_ca));
-    let client = Client::new(&source, 0, &root_of(&ca));
-    let root = client.wait_accepted().await;
-    run(&client, "lease grant 9000");
-    run(&client, "lease grant 9000");
-    source.run(Tenant::Default, "tenant update acme --limit=leases=1");
-    archive.wait_current(&source).await;
-    let restore = format!(
-        "{} --accept=backup --at={}",
-        archive.restore_into(&target),
-        next_second()
-    );
-    archive.wait_current(&source).await;
-    // The revocation, the new CA and the move come after the restored time, but must hold.
-    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
-        .await
-        .unwrap();
-    run(
-        &client,
-        "tenant set-client-ca next.crt --ca-key=next.key --force",
-    );
-    succeeds(source.order_for("left", &format!("{} --accept=backup", third.to()))).await;
-    archive.wait_current(&source).await;
-    source.cluster.kill(0);
-
-    assert_refused(
-        &target,
-        &format!("{restore} --tenant=acme,left"),
-        "not restored: left.",
-    );
-    Client::new(&target, 0, &owner).wait_accepted().await;
-    let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
-    assert_revoked(thief.range(get("k")).await);
-    let record = target.run(Tenant::Default, "tenant get acme -w json");
-    assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
-    // After `acme` has moved on, a repeated restore must not create a second copy.
-    target.run(Tenant::Default, "tenant update acme --limit=leases=2");
-    succeeds(target.order_for("acme", &third.to())).await;
-    assert_refused(
-        &target,
-        &format!("{restore} --tenant=acme"),
-        "has moved from here",
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_state_of_an_earlier_timeline_revives_no_ca_and_no_certificate() {
+async fn a_moving_tenant_a_named_deleted_tenant_and_a_snapshot_file_arrive_suspended() {
     holdfast_only!();
     let archive = Archive::default();
-    let [fleet, stolen_ca, ca] = ["fleet", "stolen", "next"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &stolen_ca).await;
-    let [owner, leaked_early, leaked_late] = [(); 3].map(|()| root_of(&ca));
-    let revoke = async |source: &Side, leaked: &Issued| {
-        let client = Client::new(source, 0, &root_of(&stolen_ca));
-        let serials = vec![serial(&leaked.serial_hex)];
-        let root = client.wait_accepted().await;
-        root.revoke_credentials(serials).await.unwrap();
-        client
-    };
-    archive.wait_current(&source).await;
-    let at = format!("--at={}", next_second());
-    archive.wait_current(&source).await;
+    let (mut source, target, ca) = Box::pin(acme_pair(&archive)).await;
+    let (owner, leaked) = (Client::new(&source, 0, &root_of(&ca)), root_of(&ca));
+    revoke(&*owner.wait_accepted().await, &leaked).await;
+    let file = source.path("all.db").display().to_string();
+    source.run(Tenant::Default, &format!("snapshot save {file}"));
+    let flags = format!("{file} {}", archive.key());
+    restore_suspended(
+        &target,
+        &flags,
+        "a snapshot file lacks later",
+        (&ca, &[&leaked]),
+    )
+    .await;
+    remove_acme(&target).await;
 
-    // The restore of the source leaves this revocation behind in the first timeline.
-    revoke(&source, &leaked_early).await;
-    archive.wait_current(&source).await;
-    source.restore(&archive.command(&format!("restore {at}")));
-    ca.itself().write(&source.path(""), "next").unwrap();
-    run(
-        &revoke(&source, &leaked_late).await,
-        "tenant set-client-ca next.crt --ca-key=next.key --force",
-    );
+    source.run(Tenant::Default, "tenant delete acme --force");
+    succeeds(source.order(&format!("{} --hold --accept=backup", target.to()))).await;
     archive.wait_current(&source).await;
     source.cluster.kill(0);
+    let restore = archive.command("--accept=backup");
+    let output = assert_restores(&target, &format!("{restore} --dry-run"), "acme: deleted;");
+    assert!(!output.contains("acme: revision"), "{output}");
+    restore_suspended(
+        &target,
+        &archive.command(""),
+        "it was deleted",
+        (&ca, &[&leaked]),
+    )
+    .await;
 
-    let restore = archive.restore_into(&target);
-    target.run(
-        Tenant::Default,
-        &format!("{restore} --accept=backup --tenant=acme {at}"),
+    let platform_ca = source.cluster.certificates().client_ca_file();
+    let moving = format!(
+        "{restore} --tenant=inside --source-ca-file={}",
+        platform_ca.display()
     );
-    Client::new(&target, 0, &owner).wait_accepted().await;
-    for leaked in [leaked_early, leaked_late] {
-        let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
-        assert_revoked(thief.range(get("k")).await);
-    }
-    let record = target.run(Tenant::Default, "tenant get acme -w json");
-    assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
+    assert_restores(&target, &moving, "It arrives suspended: it was moving");
+    target.refuses().await;
+    target.run(Tenant::Default, "tenant resume inside");
+    target.serves().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: waits for three backups"]
-async fn a_name_that_another_tenant_had_at_the_restored_second_is_refused() {
+#[ignore = "waits until an archive is silent"]
+async fn an_earlier_second_arrives_suspended_with_the_last_readable_cas_and_revocations() {
     holdfast_only!();
-    let archives = <[Archive; 2]>::default();
-    let ((mut source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
-    source.run(Tenant::Default, "tenant create red");
-    source.run(Tenant::Default, "tenant create blue");
-    archive.wait_current(&source).await;
-    let at = format!("--at={}", next_second());
-    archive.wait_current(&source).await;
+    let archive = Archive::default();
+    let (mut source, target, old_ca) = Box::pin(acme_pair(&archive)).await;
+    let mut owner = Client::new(&source, 0, &root_of(&old_ca));
+    owner
+        .wait_accepted()
+        .await
+        .put(put("k", "early"))
+        .await
+        .unwrap();
+    let restore = archive.command(&covered_second(&archive, &source).await);
+
+    // The archive has two later states of CAs and revocations, and the last one is damaged below.
+    let mut states = Vec::new();
+    for _ in 0..2 {
+        let ca = replace_ca(&source, &owner);
+        owner = Client::new(&source, 0, &root_of(&ca));
+        let (root, leaked) = (owner.wait_accepted().await, root_of(&ca));
+        root.put(put("k", "late")).await.unwrap();
+        revoke(&root, &leaked).await;
+        archive.wait_current(&source).await;
+        source.cluster.pause(0);
+        states.push((ca, leaked, archive.files()));
+        source.cluster.resume(0);
+    }
+    let [(ca, leaked, intact), (last_ca, last_leaked, _)] = &states[..] else {
+        unreachable!()
+    };
+    let uid = uid_of(&source, "acme");
+    source.cluster.kill(0);
+    let flags = format!("{restore} --accept=backup --tenant=acme --dry-run");
+    let root = restore_suspended(
+        &target,
+        &restore,
+        NOT_NEWEST,
+        (last_ca, &[leaked, last_leaked]),
+    )
+    .await;
+    assert_eq!(root.range(get("k")).await.unwrap().kvs[0].value, "early");
+    remove_acme(&target).await;
+
+    archive.damage_tenant(&uid, intact);
+    archive.damage_tenant_list(intact);
+    assert_refused(&target, &archive.command(""), "give an earlier --at");
+    assert_restores(
+        &target,
+        &flags,
+        "the list of tenants at the end of the timeline cannot be read",
+    );
+    let reason = "its revocations at the end of the timeline cannot be read";
+    restore_suspended(&target, &restore, reason, (ca, &[leaked])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn an_earlier_second_shows_later_moves_and_deletions_and_refuses_a_name_that_has_passed_on() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let (mut source, target, ca) = Box::pin(acme_pair(&archive)).await;
+    for name in ["red", "blue"] {
+        source.run(Tenant::Default, &format!("tenant create {name}"));
+    }
+    let at = covered_second(&archive, &source).await;
     source.run(Tenant::Default, "tenant rename red retired");
     source.run(Tenant::Default, "tenant rename blue red");
+    succeeds(source.order(&format!("{} --accept=backup", target.to()))).await;
+    remove_acme(&source).await;
     archive.wait_current(&source).await;
+    source.cluster.kill(0);
 
-    for command in [
-        archive.command("restore --tenant=red --output=red.db"),
-        archive.command("verify --exclude=red"),
-        archive.restore_into(&target) + " --tenant=red",
-    ] {
-        assert_refused(
-            &target,
-            &format!("{command} {at}"),
-            "Give one of these UIDs",
-        );
-    }
-    // Each of these has only ever meant one tenant.
-    for name in ["blue", "retired"] {
-        let verify = archive.command(&format!("verify --tenant={name} {at}"));
-        target.run(Tenant::Default, &verify);
-    }
+    let dry_run = archive.command("--dry-run");
+    let output = assert_restores(&target, &dry_run, "Tenant inside: moved to another cluster");
+    assert!(
+        !output.contains("acme") && !output.contains("suspended"),
+        "{output}"
+    );
+    let earlier = format!("{dry_run} {at}");
+    let moved = "It arrives suspended: it was moved to another cluster later";
+    assert_restores(&target, &format!("{earlier} --tenant=inside"), moved);
+    assert_refused(
+        &target,
+        &format!("{earlier} --tenant=red"),
+        "Give one of these UIDs",
+    );
+    assert_restores(
+        &target,
+        &format!("{earlier} --tenant=blue,retired"),
+        "Tenant red: revision",
+    );
+    restore_suspended(
+        &target,
+        &archive.command(&at),
+        "it is deleted at the end",
+        (&ca, &[]),
+    )
+    .await;
 
     // Without the list of tenants, nothing shows who had a name at that second.
-    source.cluster.kill(0);
-    for path in archive.files().keys() {
-        if path.iter().any(|part| part == "tenants") {
-            fs::write(path, "damaged").unwrap();
-        }
-    }
-    let verify = archive.command(&format!("verify --tenant=red {at}"));
-    let output = target.run(Tenant::Default, &verify);
-    assert!(output.contains("may have had that name"), "{output}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_tenant_whose_later_revocations_are_unreadable_arrives_only_by_force() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    let root = Client::new(&source, 0, &root_of(&ca)).wait_accepted().await;
-    archive.wait_current(&source).await;
-    let at = format!("--at={}", next_second());
-    // The first upload after the restored second stays intact.
-    root.put(put("k", "")).await.unwrap();
-    archive.wait_current(&source).await;
-    source.cluster.pause(0);
-    let intact = archive.files();
-    source.cluster.resume(0);
-    let leaked = serial(&root_of(&ca).serial_hex);
-    root.revoke_credentials(vec![leaked]).await.unwrap();
-    archive.wait_current(&source).await;
-    let described = source.run(Tenant::Default, "tenant get acme");
-    source.cluster.kill(0);
-    let is_uid =
-        |part: &std::ffi::OsStr| part.len() >= 32 && described.contains(part.to_str().unwrap());
-    for path in archive.files().keys() {
-        if path.iter().any(is_uid) && !intact.contains_key(path) {
-            fs::write(path, "damaged").unwrap();
-        }
-    }
-
-    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
-    assert_refused(&target, &restore, "NOT RESTORED: it lacks later");
-    let output = target.run(Tenant::Default, &format!("{restore} --force"));
-    assert!(output.contains("Warning: it lacks later"), "{output}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn restores_of_the_source_undo_no_replacement_of_a_ca_and_no_revocation_unnoticed() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, old_ca, ca] = ["fleet", "old", "next"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    let covered_second = async |source: &Side| {
-        archive.wait_current(source).await;
-        let at = format!("--at={}", next_second());
-        archive.wait_current(source).await;
-        at
-    };
-    create_acme(&source, &old_ca).await;
-    let (owner, leaked) = (root_of(&old_ca), root_of(&old_ca));
-    let before = covered_second(&source).await;
-    let client = Client::new(&source, 0, &owner);
-    client.wait_accepted().await;
-    ca.itself().write(&source.path(""), "next").unwrap();
-    run(
-        &client,
-        "tenant set-client-ca next.crt --ca-key=next.key --force",
+    archive.damage_tenant_list(&Files::new());
+    let verify = archive.command(&format!("backup verify --tenant=red {at}"));
+    assert_ends(
+        target.ctl(Tenant::Default, &verify),
+        true,
+        "may have had that name",
     );
-    source.run(Tenant::Default, "tenant create late --out=late");
-    let after = covered_second(&source).await;
-
-    // The second timeline has the old CA again, and lacks `late`. The third lacks its revocation.
-    source.restore(&archive.command(&format!("restore {before}")));
-    let root = Client::new(&source, 0, &owner).wait_accepted().await;
-    let unrevoked = covered_second(&source).await;
-    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
-        .await
-        .unwrap();
-    archive.wait_current(&source).await;
-    source.restore(&archive.command(&format!("restore {unrevoked}")));
-    archive.wait_current(&source).await;
-    source.cluster.kill(0);
-
-    let restore = format!("{} --accept=backup {after}", archive.restore_into(&target));
-    let late = format!("{restore} --tenant=late");
-    assert_refused(&target, &late, "no backup of it");
-    target.run(Tenant::Default, &format!("{late} --force"));
-    let restore = restore + " --tenant=acme";
-    assert_refused(&target, &restore, "undid a replacement");
-    target.run(Tenant::Default, &format!("{restore} --force"));
-    Client::new(&target, 0, &owner).wait_accepted().await;
-    let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
-    assert_revoked(thief.range(get("k")).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
-async fn a_later_timeline_that_becomes_unreadable_stops_the_restore() {
+async fn only_the_newest_timeline_serves_at_once_and_no_other_timeline_changes_the_result() {
     holdfast_only!();
     let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let at = format!("--at={}", next_second());
-    archive.wait_current(&source).await;
-    let first_timeline = archive.manifest_directories();
-    source.restore(&archive.command(&format!("restore {at}")));
-    archive.wait_current(&source).await;
-    source.cluster.kill(0);
-    let mut later = archive.manifest_directories();
-    later.retain(|path| !first_timeline.contains(path));
-    let [later] = <[_; 1]>::try_from(later).unwrap();
-
-    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
-    let hidden = source.path("hidden");
-    for lost in [later.as_path(), later.parent().unwrap()] {
-        // The command calls the target after it has chosen a timeline, and before it reads others.
-        let (from, to) = (lost.to_owned(), hidden.clone());
-        let hide = move || fs::rename(&from, &to).unwrap();
-        target.gate.set(Rule::OpenAfter(Box::new(hide))).await;
-        assert_refused(&target, &restore, "later CAs and revocations");
-        assert!(!target.run(Tenant::Default, "tenant list").contains("acme"));
-        fs::rename(&hidden, lost).unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_tenant_whose_backups_in_a_later_timeline_have_expired_arrives_only_by_force() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let options = archive.options().flag("--backup-retention-age=10s");
-    let mut source = Box::pin(Side::start(1, options, &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let at = format!("--at={}", next_second());
+    let (mut source, target, ca) = Box::pin(acme_pair(&archive)).await;
+    let [leaked_first, leaked_second] = [(); 2].map(|()| root_of(&ca));
+    let owner = Client::new(&source, 0, &root_of(&ca));
+    let at = covered_second(&archive, &source).await;
+    revoke(&*owner.wait_accepted().await, &leaked_first).await;
     archive.wait_current(&source).await;
     let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
 
-    source.restore(&archive.command(&format!("restore {at}")));
-    archive.wait_current(&source).await;
-    let list = archive.command("list --tenant=acme");
-    let is_in_later = |side: &Side| side.run(Tenant::Default, &list).contains("from timeline");
-    assert!(is_in_later(&source));
-    source.run(Tenant::Default, "tenant delete acme --force --grace=0s");
-    eventually(3 * PATIENCE, "the later backups expire", async || {
-        source.admin().put(put("activity", "")).await.ok()?;
-        (!is_in_later(&source)).then_some(())
-    })
-    .await;
-    source.cluster.kill(0);
-
-    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
-    assert_refused(&target, &format!("{restore} {at}"), "no backup of it");
-    for state in [at.clone(), format!("--timeline={first}")] {
-        let restore = format!("{restore} {state}");
-        assert_refused(&target, &restore, "another cluster may serve it");
-    }
-    let output = target.run(Tenant::Default, &format!("{restore} {at} --force"));
-    assert!(output.contains("Warning: it may lack later"), "{output}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_later_timeline_counts_also_if_it_is_of_another_branch_or_of_the_target() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    archive.wait_current(&source).await;
-    let before = format!("--at={}", next_second());
-    archive.wait_current(&source).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
-    source.restore(&archive.command("restore"));
-    archive.wait_current(&source).await;
-    let mut timelines = archive.timelines();
-    timelines.retain(|id| *id != first);
-    let [second] = <[_; 1]>::try_from(timelines).unwrap();
-
-    // The third timeline branches off the first, like the second. It lacks the tenant.
-    source.restore(&archive.command(&format!("restore --timeline={first} {before}")));
-    eventually(3 * PATIENCE, "the third timeline begins", async || {
-        let list = outcome(&mut source.ctl(Tenant::Default, &archive.command("list"))).ok()?;
-        (list.matches("from timeline").count() == 2).then_some(())
-    })
-    .await;
-    for side in [&target, &source] {
-        let restore = archive.restore_into(side);
-        let unknown = format!("{restore} --tenant=absent --timeline={second}");
-        assert_refused(side, &unknown, &format!("timeline {second} has no tenant"));
-        let restore = format!("{restore} --accept=backup --tenant=acme --timeline={second}");
-        assert_refused(side, &restore, "another cluster may serve it");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_tenant_of_a_rebuilt_list_arrives_only_by_force() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let intact = archive.files();
-    source.run(Tenant::Default, "tenant suspend acme");
+    // The second timeline continues the first, with another revocation and another CA.
+    source.restore(&archive.command(&format!("restore cluster {at}")));
+    let root = owner.wait_accepted().await;
+    assert_leaked_is_refused(&source, 0, &leaked_first).await;
+    revoke(&root, &leaked_second).await;
+    replace_ca(&source, &owner);
     archive.wait_current(&source).await;
     source.cluster.kill(0);
-    for path in archive.files().keys() {
-        if path.iter().any(|part| part == "tenants") && !intact.contains_key(path) {
-            fs::write(path, "damaged").unwrap();
-        }
-    }
+    let earlier = archive.command(&format!("--timeline={first}"));
+    let root = restore_suspended(&target, &earlier, NOT_NEWEST, (&ca, &[&leaked_first])).await;
+    let seen = root.revision().await;
+    Client::new(&target, 0, &leaked_second)
+        .wait_accepted()
+        .await;
+    remove_acme(&target).await;
 
-    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
-    assert_refused(&target, &restore, "--rebuild-tenant-list");
-    let restore = restore + " --rebuild-tenant-list";
-    for doubt in ["another cluster may serve it", "it lacks later CAs"] {
-        assert_refused(&target, &restore, doubt);
-    }
-    target.run(Tenant::Default, &format!("{restore} --force"));
-}
-
-/// Restores the source from its only timeline, and stops it. Returns the ids of that timeline and
-/// of the new one.
-async fn begin_second_timeline(archive: &Archive, source: &mut Side) -> [String; 2] {
-    let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
-    source.restore(&archive.command("restore --bump-revision=1000000000 --mark-compacted"));
-    archive.wait_current(source).await;
-    source.cluster.kill(0);
-    let second = archive.timelines().into_iter().find(|id| *id != first);
-    [first, second.unwrap()]
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn an_unreadable_timeline_needs_force() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let [first, second] = begin_second_timeline(&archive, &mut source).await;
-    let intact = archive.files();
-    let damage_only = |timeline: &str| {
-        for (path, contents) in &intact {
-            match path.iter().any(|part| part == timeline) {
-                true => fs::write(path, "damaged").unwrap(),
-                false => fs::write(path, contents).unwrap(),
-            }
-        }
+    // An unrelated cluster takes over the archive, and has another tenant with the same name.
+    let (older, ca) = (archive.timelines(), TestCa::new("unrelated").unwrap());
+    let mut unrelated = Box::pin(Side::start(1, archive.options(), &[&ca])).await;
+    create_acme(&unrelated, &ca).await;
+    let find_new = || {
+        ready(
+            archive
+                .timelines()
+                .into_iter()
+                .find(|id| !older.contains(id)),
+        )
     };
-
-    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
-    damage_only(&second);
-    let earlier = format!("{restore} --timeline={first}");
-    assert_refused(&target, &earlier, &format!("unreadable timeline {second}"));
-    // A parent can be the later timeline, if the old data directories were started again.
-    damage_only(&first);
-    assert_refused(&target, &restore, &format!("unreadable timeline {first}"));
-    let output = target.run(Tenant::Default, &format!("{restore} --force"));
-    assert!(output.contains("acme: restored"), "{output}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "waits until an archive is silent"]
-async fn a_second_restore_from_an_earlier_timeline_repeats_no_revision() {
-    holdfast_only!();
-    let archive = Archive::default();
-    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
-    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
-    create_acme(&source, &ca).await;
-    archive.wait_current(&source).await;
-    let [first, second] = begin_second_timeline(&archive, &mut source).await;
-
-    let mut revisions = Vec::new();
-    for timeline in [second, first] {
-        let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
-        let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
-        let output = target.run(Tenant::Default, &format!("{restore} --timeline={timeline}"));
-        let (_, rest) = output.split_once("restored as revision ").unwrap();
-        revisions.push(rest.split_once(',').unwrap().0.parse::<i64>().unwrap());
-    }
-    assert!(revisions[0] < revisions[1], "{revisions:?}");
+    let newest = format!(
+        "--timeline={}",
+        eventually(3 * PATIENCE, "a timeline begins", find_new).await
+    );
+    archive.wait_current_with(&unrelated, &newest).await;
+    unrelated.cluster.kill(0);
+    let restore = archive.command("--accept=backup --tenant=acme");
+    assert_refused(&target, &restore, "--timeline");
+    let output = assert_restores(&target, &format!("{restore} {newest}"), "acme: restored");
+    assert!(!output.contains("suspended"), "{output}");
+    let root = Client::new(&target, 0, &root_of(&ca)).wait_accepted().await;
+    assert_must_list_again(&root, seen).await;
 }

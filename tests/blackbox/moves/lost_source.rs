@@ -31,7 +31,7 @@ async fn a_source_that_is_restored_right_after_a_move_stays_fenced_and_completes
 
     // The restored source stays fenced until it learns from the target how the move has ended.
     target.gate.set(Rule::Closed).await;
-    let output = source.restore(&archive.command("restore"));
+    let output = source.restore(&archive.command("restore cluster"));
     source.refuses().await;
     assert_eq!(phase_at(&source.admin()).await, MovePhase::Aborting);
     assert!(output.contains(LATER_MOVES), "{output}");

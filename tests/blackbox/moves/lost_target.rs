@@ -91,7 +91,7 @@ async fn a_forced_abort_opens_the_copy_of_a_tenant_that_the_restored_target_lack
     let seen = target.root().revision().await;
     target.cluster.kill(0);
     of_target.unblock(&mut target);
-    target.restore(&of_target.command("restore"));
+    target.restore(&of_target.command("restore cluster"));
 
     fails_with(source.order(&target.to()), "the target no longer has it").await;
     assert_ne!(wait_status(&source, LOST, true).await, 0);
@@ -106,8 +106,35 @@ async fn a_forced_abort_opens_the_copy_of_a_tenant_that_the_restored_target_lack
     check_opened(&source, seen, &["k1"]).await;
     source.run(Tenant::Inside, "put k3 new");
     of_source.wait_current(&source).await;
-    source.restore(&of_source.command("restore"));
+    source.restore(&of_source.command("restore cluster"));
     check_opened(&source, seen, &["k1", "k3"]).await;
+}
+
+/// The revision of `raised_revision` for the present time.
+fn clock_revision() -> i64 {
+    const START_OF_2026_MS: i64 = 1_767_225_600_000;
+    (UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 - START_OF_2026_MS) * 100
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_abort_continues_at_the_clocks_revision_so_that_a_later_restore_exceeds_it() {
+    holdfast_only!();
+    let keys = Archive::default();
+    let options = || ClusterOptions::new().flag(keys.key());
+    let (mut source, mut target) = pair_with(1, options(), options()).await;
+    source.run(Tenant::Inside, "put k1 kept");
+    source.run(Tenant::Default, "snapshot save before.db");
+    source.move_to(&target).await;
+    target.cluster.kill(0);
+    let before = clock_revision();
+    force_open(&source).await;
+    source.run(Tenant::Inside, "put k2 lost");
+    let seen = source.root().revision().await;
+    assert!((before..clock_revision()).contains(&seen), "{seen}");
+
+    // The snapshot knows nothing of the abort.
+    source.restore(&format!("restore cluster before.db {}", keys.key()));
+    check_opened(&source, seen, &["k1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,7 +153,7 @@ async fn a_moved_copy_has_no_removal_time_until_the_backup_of_the_target_has_the
 
     archive.unblock(&mut target);
     assert_eq!(hours_until_removal(&source).await, 1);
-    target.restore(&archive.command("restore"));
+    target.restore(&archive.command("restore cluster"));
     target.serves().await;
     assert_eq!(target.run(Tenant::Inside, "get key"), "key\nvalue\n");
 }

@@ -21,7 +21,7 @@ async fn an_owner_that_changes_during_a_move_arrives_and_survives_a_rollback() {
     target.serves().await;
     target.run(
         Tenant::Inside,
-        &format!("tenant rollback inside --with-users --snapshot={file}"),
+        &format!("restore tenant inside {file} --with-users"),
     );
     assert_eq!(
         owner_of(&target.admin(), "inside").await,
@@ -42,7 +42,7 @@ async fn changed_owners_reach_the_continuous_backup_and_return_with_its_restore(
         }
         archive.wait_current(&side).await;
     }
-    side.restore(&archive.command("restore"));
+    side.restore(&archive.command("restore cluster"));
     side.serves().await;
     for tenant in TENANTS {
         assert_eq!(owner_of(&side.admin(), tenant).await, Some(owner("second")));

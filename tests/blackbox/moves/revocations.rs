@@ -221,10 +221,7 @@ async fn the_entries_of_a_crl_outlast_a_rollback_and_a_crash_and_a_restore_warns
     ca.write_revocation_list(&side.path(""), "acme", &list)
         .unwrap();
     assert!(run(&owner, "cert revoke --crl=acme.crl").contains("1502 new"));
-    run(
-        &owner,
-        "tenant rollback acme --with-users --snapshot=before.db",
-    );
+    run(&owner, "restore tenant acme --with-users before.db");
     side.crash();
     owner.wait_accepted().await;
     for thief in &thieves {
@@ -236,7 +233,7 @@ async fn the_entries_of_a_crl_outlast_a_rollback_and_a_crash_and_a_restore_warns
     for (flag, expected) in [(" --without-revocations", 1_501), ("", 1_502)] {
         run(
             &owner,
-            &format!("tenant rollback acme --with-users --snapshot=after.db{flag}"),
+            &format!("restore tenant acme --with-users after.db{flag}"),
         );
         assert_eq!(run(&owner, "cert list-revoked").lines().count(), expected);
     }

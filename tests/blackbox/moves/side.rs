@@ -108,6 +108,19 @@ impl Side {
         format!("--to={}{}", self.gate.urls.join(","), self.flags)
     }
 
+    /// `restore site` into this cluster, with a fleet certificate.
+    #[cfg(feature = "all")]
+    pub(crate) fn restore_site(&self, flags: &str) -> Command {
+        self.restore_site_as("--cert=fleet.crt --key=fleet.key", flags)
+    }
+
+    #[cfg(feature = "all")]
+    pub(crate) fn restore_site_as(&self, credentials: &str, flags: &str) -> Command {
+        let access = format!("--endpoints={} --cacert=ca.crt", self.gate.urls.join(","));
+        let arguments = format!("restore site {access} {credentials} {flags}");
+        ctl(self.folder.path(), &arguments)
+    }
+
     /// Starts `tenant move inside` with these flags.
     pub(crate) fn order(&self, flags: &str) -> Running {
         self.order_for("inside", flags)

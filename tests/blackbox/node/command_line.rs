@@ -36,9 +36,6 @@ fn the_help_of_the_server_fits_the_terminal() {
         assert!(flags_in(&all) > 150);
         let is_wide = all.lines().any(|line| line.chars().count() > 100);
         assert_eq!(is_wide, columns == Some(120));
-        for command in ["snapshot", "backup", "recover"] {
-            assert!(help(&[command, "--help"]).contains(&format!("holdfast {command}")));
-        }
     }
 }
 
@@ -70,9 +67,7 @@ fn an_unknown_argument_gets_a_suggestion_of_the_closest_one() {
     holdfast_only!();
     let (server, client) = (server_binary(), holdfastctl());
     for (program, line, meant) in [
-        (&server, "snapshto status", "one is 'snapshot'"),
-        (&server, "version", "one is '--version'"),
-        (&server, "backup lsit", "one is \"list\""),
+        (&server, "snapshot status", "restores use holdfastctl"),
         (&server, "--prot=1", "one is --port"),
         (&client, "gte k", "'get'"),
         (&client, "delete k", "'del'"),

@@ -310,10 +310,7 @@ async fn a_search_for_a_key_finds_a_rollback_and_a_lock_that_still_waits() {
     let server = site.strict(&[]);
     let root = server.root().await;
     root.put(put("lock/0", "")).await.unwrap();
-    for command in [
-        "snapshot save s.db",
-        "tenant rollback default --snapshot=s.db",
-    ] {
+    for command in ["snapshot save s.db", "restore tenant default s.db"] {
         run(&site, &server, "default", command);
     }
     let mut locks = LockClient::new(root.carrier.clone());

@@ -193,7 +193,7 @@ fn the_user_of_an_api_server_uses_all_keys_but_cannot_change_access() {
 
     // The user keeps its permissions in a rollback.
     acme.run_ok(ROOT, "snapshot save a.db");
-    acme.run_ok(ROOT, "tenant rollback acme --snapshot=a.db --with-users");
+    acme.run_ok(ROOT, "restore tenant acme a.db --with-users");
     acme.run_ok(api_server, "put /registry/b 1");
     acme.run_ok(api_server, "defrag");
 }

@@ -49,7 +49,7 @@ impl Backups {
         eventually(3 * PATIENCE, "the archive has that second", is_covered).await;
         [
             format!("snapshot restore {file} {}", self.0.backup_key()),
-            format!("backup restore {flags}"),
+            format!("restore cluster {flags}"),
         ]
     }
 }
@@ -91,7 +91,10 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
     finalize(&cluster, 0).await;
     let needed = format!("Holdfast {} or later", first_release(TEST_LEVEL));
     let after = backups.of(&cluster).await;
-    let verified = |restore: &str| New.run(&restore.replacen("restore", "verify", 1)).unwrap();
+    let verified = |restore: &str| {
+        New.run(&restore.replace("restore cluster", "backup verify"))
+            .unwrap()
+    };
     assert!(verified(&after[1]).contains(&needed) && !verified(&before[1]).contains(&needed));
     for command in &after {
         assert_fails(restore(Old, command, &mut restored), &needed);

@@ -19,7 +19,7 @@ mod under_load;
 use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, outcome, server_binary,
+    eventually, holdfastctl, outcome, server_binary,
 };
 use holdfast_proto::admin::{UpgradeStatusRequest, admin_client::AdminClient};
 use holdfast_storage::level::{TEST_LEVEL, TEST_LEVEL_VARIABLE};
@@ -71,9 +71,14 @@ impl Release {
         }
     }
 
-    /// Runs an offline command of the server.
+    /// Runs a command that needs no cluster.
     fn run(self, arguments: &str) -> Result<String, String> {
-        let mut command = Command::new(self.binary());
+        let (program, arguments) = match self.binary() {
+            own if own == server_binary() => (holdfastctl(), arguments.to_owned()),
+            // In release 0.2.0, the server has these commands.
+            old => (old, arguments.replace("restore cluster", "backup restore")),
+        };
+        let mut command = Command::new(program);
         command.env(TEST_LEVEL_VARIABLE, self.has_test_level());
         outcome(command.args(arguments.split_whitespace()))
     }

@@ -6,7 +6,7 @@ new_tenant shop
 use_release current
 apply_crds
 configure
-await_condition Finalized True
+await_condition Finalized 'False Reversible'
 await_condition Recoverable 'False NoRecoverySecret'
 k create secret generic holdfast-recovery --from-file=secret="$work/recovery-secret"
 await_condition Recoverable True

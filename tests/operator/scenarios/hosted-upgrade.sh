@@ -10,7 +10,7 @@ use_release current
 apply_crds
 configure
 await_image 0.2.0
-eventually prints 'There is nothing to finalize' on main-0 upgrade status
+eventually prints 'can still be undone' on main-0 upgrade status
 eventually all_types_work
 new_tenant meanwhile
 

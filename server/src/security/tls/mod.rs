@@ -9,7 +9,7 @@ use holdfast_certs::{
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
 use parking_lot::Mutex;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -229,22 +229,14 @@ pub(crate) fn fleet_tls(config: &Config) -> Result<Option<Arc<PeerTls>>, TlsSetu
     let Some(fleet) = &config.fleet else {
         return Ok(None);
     };
-    load_fleet_tls(&fleet.cert_file, &fleet.key_file, &fleet.trusted_ca_file).map(Some)
-}
-
-/// Loads a certificate of the fleet, its key, and the fleet's CAs.
-pub(crate) fn load_fleet_tls(
-    cert_file: &Path,
-    key_file: &Path,
-    trusted_ca_file: &Path,
-) -> Result<Arc<PeerTls>, TlsSetupError> {
-    let mut settings = PeerTlsSettings::any_of_ca(cert_file, key_file, trusted_ca_file);
+    let mut settings =
+        PeerTlsSettings::any_of_ca(&fleet.cert_file, &fleet.key_file, &fleet.trusted_ca_file);
     settings.eku = EkuPolicy::default();
     let tls = PeerTls::load(settings)?;
     for warning in &tls.listener().report().warnings {
         tracing::warn!("{warning}");
     }
-    Ok(Arc::new(tls))
+    Ok(Some(Arc::new(tls)))
 }
 
 /// Reloads changed TLS files for connections between clusters; invalid ones are ignored.

@@ -15,8 +15,6 @@ use std::time::Duration;
 /// The key of the registry of tenants, in place of a UID. The registry is backed up like a tenant
 /// without rows.
 pub(crate) const REGISTRY: &str = "tenants";
-/// The directory of the records of restores.
-pub(crate) const RESTORES: &str = "restores";
 /// The manifest lists at most this many earlier parts of a chain. More are moved to an index
 /// object, because the manifest is written in every round and must stay small.
 pub(crate) const LISTED_PARTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
@@ -52,38 +50,9 @@ pub struct Manifest {
     /// The format levels above the first, ascending.
     #[prost(message, repeated, tag = "8")]
     levels: Vec<LevelChange>,
-    /// The summaries of the other timelines by their ids, and of the last restore under
-    /// [`RESTORES`].
-    #[prost(btree_map = "string, message", tag = "9")]
-    pub(crate) summaries: BTreeMap<String, Summary>,
-}
-
-/// What a restore needs from another timeline's manifest, or from the record of the last restore.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Summary {
-    /// The number in the name of that object.
-    #[prost(uint64, tag = "1")]
-    pub(crate) number: u64,
-    /// The highest revisions, by UID.
-    #[prost(btree_map = "string, int64", tag = "2")]
-    pub(crate) revisions: BTreeMap<String, i64>,
-    /// This field and the next two are copied from the [`Manifest`].
-    #[prost(string, tag = "3")]
-    pub(crate) parent: String,
-    #[prost(fixed64, tag = "4")]
-    pub(crate) cluster_id: u64,
-    #[prost(uint64, tag = "5")]
-    pub(crate) time: Stamp,
-}
-
-impl Summary {
-    /// Raises each tenant's entry in `revisions` to at least its revision in this summary.
-    pub(crate) fn raise(self, revisions: &mut BTreeMap<String, i64>) {
-        for (uid, own) in self.revisions {
-            let highest = revisions.entry(uid).or_default();
-            *highest = own.max(*highest);
-        }
-    }
+    /// The ancestors of `parent`, so that a restore need not read those timelines.
+    #[prost(string, repeated, tag = "10")]
+    pub(crate) ancestors: Vec<String>,
 }
 
 /// A rise of the cluster's format level.
@@ -121,15 +90,6 @@ pub struct History {
     /// [`Chain::tenant_id`] lacks all that was written there.
     #[prost(uint32, tag = "6")]
     pub(crate) returned_as: u32,
-}
-
-impl History {
-    pub(crate) fn highest_revision(&self) -> i64 {
-        self.chains
-            .iter()
-            .map(|chain| chain.last.revision)
-            .fold(0, i64::max)
-    }
 }
 
 /// A full backup and its increments. An *index* is an object with an earlier state of this message.
@@ -291,14 +251,14 @@ impl Manifest {
             .filter_map(|period| period.stamp(time_ms));
         Err(ArchiveError::NotFound(match (found.next(), found.next()) {
             (Some(only), None) => return Ok(only),
-            (Some(_), _) => "that second is ambiguous, because a clock was set back: give another one, or --revision".to_owned(),
+            (Some(_), _) => "that second is ambiguous, because a clock was set back: give another one, or a revision".to_owned(),
             (None, _) => {
                 let text = |period: &Period| format!("{} to {}", time_text(period.from.saturating_add(999)), time_text(period.to));
                 let has_second = |period: &&Period| unix_ms(period.from).div_ceil(1_000) <= unix_ms(period.to) / 1_000;
                 let all: Vec<String> = self.periods.iter().filter(has_second).map(text).collect();
                 match all.is_empty() {
                     true => "no backup covers a whole second yet".to_owned(),
-                    false => format!("no backup covers that second, only {}", all.join(", ")),
+                    false => format!("the timeline does not cover that second, only {}. `holdfastctl backup list` shows whether another --timeline does", all.join(", ")),
                 }
             }
         }))
@@ -327,18 +287,6 @@ fn numbers_of(files: BTreeMap<String, ObjectMeta>) -> Vec<(u64, u64)> {
 }
 
 impl Archive {
-    /// The ids of all timelines.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Store`].
-    pub async fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
-        let mut names = self.list("").await?.directories;
-        names.retain(|name| {
-            u128::from_str_radix(name, 16).is_ok_and(|id| timeline_name(id) == *name)
-        });
-        Ok(names)
-    }
-
     /// The numbers and sizes of the objects with a [`numbered_name`], in ascending order.
     pub(crate) async fn list_numbered(
         &self,

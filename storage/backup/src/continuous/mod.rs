@@ -30,21 +30,20 @@ mod merge;
 pub mod metrics;
 mod recovery;
 mod renewal;
-mod restores;
 mod retention;
-mod salvage;
 mod store;
 mod store_failure;
-mod summaries;
 #[cfg(test)]
 mod tests;
+mod timeline_end;
+mod timelines;
 mod uploader;
 
 pub use clock::{time_text, unix_ms};
 pub use error::ArchiveError;
 pub use manifest::{Chain, History, Manifest, Part};
 pub use recovery::{Recovered, Recovery, Target};
-pub use restores::Restore;
 pub use retention::Retention;
 pub use store::Archive;
+pub use timeline_end::LastReadable;
 pub use uploader::{BackupHealth, Member, Uploader, UploaderOptions};

@@ -1,17 +1,17 @@
 //! Makes the snapshot of a tenant at a revision or a time from the archive.
 
-use crate::continuous::clock::{Period, Stamp, time_text, unix_ms};
-use crate::continuous::file::{ClosedFile, Download};
+use crate::continuous::clock::{Stamp, time_text, unix_ms};
+use crate::continuous::file::Download;
 use crate::continuous::manifest::REGISTRY;
+use crate::continuous::timelines::Timelines;
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest, Part, merge};
-use crate::file::{Backup, HashCheck, Origin, Progress, TemporaryFile};
+use crate::file::{Backup, ClosedFile, Origin, TemporaryFile};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_state::{CopyPath, Registry, ServingState, TenantUid, Transfers, Validator};
 use holdfast_storage::TenantId;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use tempfile::{NamedTempFile, TempPath};
+use tempfile::NamedTempFile;
 
 pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 8;
 /// A second is covered if the tenant's revision was read at most this long before it.
@@ -32,8 +32,6 @@ pub enum Target {
 pub struct Recovered {
     /// Reads the file.
     pub backup: Backup,
-    /// The file, which is removed when this is dropped.
-    pub path: TempPath,
     /// When the tenant had these keys, in milliseconds since the epoch. `None` for a
     /// [`Target::Revision`] between two backups.
     pub time_ms: Option<u64>,
@@ -51,13 +49,14 @@ pub struct Recovered {
 
 /// The backups of one timeline.
 pub struct Recovery {
-    pub(crate) archive: Archive,
+    /// The archive.
+    pub archive: Archive,
     /// The timeline's id.
     pub timeline: String,
     /// Its newest manifest.
     pub manifest: Manifest,
-    /// The ids of the later timelines that [`Recovery::rewind`] has left, the newest first.
-    pub descendants: Vec<String>,
+    /// Whether no other timeline of the archive was written later, or may have been.
+    pub is_newest: bool,
     /// For temporary files.
     pub(crate) directory: PathBuf,
 }
@@ -86,51 +85,16 @@ impl Recovery {
         timeline: Option<&str>,
         directory: PathBuf,
     ) -> Result<Recovery, ArchiveError> {
-        let all = archive.timelines().await?;
-        let timeline = match (timeline, &all[..]) {
-            (_, []) => return Err(not_found("--backup-url has no backups")),
-            (None, [only]) => only.clone(),
-            (None, _) => only_leaf_timeline(&archive, &all).await?,
-            (Some(named), _) if all.iter().any(|id| id == named) => named.to_owned(),
-            _ => {
-                let all = all.join(", ");
-                return Err(not_found(format!(
-                    "give one of these as --timeline, which `holdfastctl backup list` describes: {all}"
-                )));
-            }
-        };
+        let all = Timelines::read(&archive).await?;
+        let newest = all.newest();
+        let (timeline, manifest) = all.choose(timeline)?;
         Ok(Recovery {
-            manifest: archive.manifest(&timeline).await?,
+            is_newest: newest == [timeline.as_str()],
+            manifest,
             archive,
             timeline,
-            descendants: Vec::new(),
             directory,
         })
-    }
-
-    /// For a second before this timeline's backups, goes back to the ancestor of that time.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
-    pub async fn rewind(&mut self, target: Target) -> Result<(), ArchiveError> {
-        let Target::Second(second) = target else {
-            return Ok(());
-        };
-        let time_ms = second.saturating_mul(1_000);
-        let is_later = |period: &Period| unix_ms(period.from) > time_ms;
-        let mut unvisited = self.archive.timelines().await?;
-        while self.manifest.periods.iter().all(is_later)
-            && let Some(at) = unvisited.iter().position(|id| *id == self.manifest.parent)
-        {
-            let parent = unvisited.swap_remove(at);
-            let manifest = self.archive.manifest(&parent).await?;
-            if unix_ms(manifest.time()) < time_ms {
-                break;
-            }
-            self.descendants.push(self.timeline.clone());
-            (self.timeline, self.manifest) = (parent, manifest);
-        }
-        Ok(())
     }
 
     /// The tenant with this UID, or with this name at the end of the timeline. Otherwise the only
@@ -170,6 +134,19 @@ impl Recovery {
     pub fn name_of(&self, uid: TenantUid) -> &str {
         let history = self.manifest.histories.get(&uid.to_string());
         history.map_or("", |history| &history.name)
+    }
+
+    /// Whether the end of the timeline lacks a tenant.
+    pub fn is_removed(&self, uid: TenantUid) -> bool {
+        let history = self.manifest.histories.get(&uid.to_string());
+        history.is_none_or(|history| history.removed.is_some())
+    }
+
+    /// The bytes that the restore of a tenant's newest state downloads.
+    pub fn newest_bytes(&self, uid: TenantUid) -> u64 {
+        let history = self.manifest.histories.get(&uid.to_string());
+        let chain = history.and_then(|history| history.chains.last());
+        chain.map_or(0, |chain| chain.bytes)
     }
 
     /// The tenants with their names, limits and CAs, from the last backup before the target. Also
@@ -216,8 +193,6 @@ impl Recovery {
     ) -> Result<Recovered, ArchiveError> {
         let plan = self.plan(&tenant.to_string(), target).await?;
         let files = self.download_all(&plan).await?;
-        let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
-        let mut file = TemporaryFile::new(file)?;
         let origin = Origin {
             cluster_id: self.manifest.cluster_id,
             level: match target {
@@ -229,13 +204,12 @@ impl Recovery {
             },
         };
         let ids = (origin, TenantId(plan.chain.tenant_id));
-        let other_records =
-            merge::merge(&files, ids, (plan.records_part, plan.revision), &mut file)?;
-        drop(files);
-        let source = Box::new(file.close(|file| ClosedFile::new(file, path.to_path_buf()))?);
+        let state = (plan.records_part, plan.revision);
+        let (backup, other_records) = Backup::in_temporary_file(&self.directory, move |file| {
+            merge::merge(&files, ids, state, file)
+        })?;
         Ok(Recovered {
-            backup: Backup::verify(source, HashCheck::Skipped, &Progress::default())?,
-            path,
+            backup,
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
             is_importing: plan.parts[plan.records_part].is_importing,
@@ -397,32 +371,6 @@ pub(crate) async fn download_part(
         .download(&chain.directory, &part.object, &mut file)
         .await?;
     Ok(Download(file.close(|file| ClosedFile::new(file, path))?))
-}
-
-/// The only timeline without a child. It must also be the newest, because a parent that is still
-/// written belongs to a running cluster.
-async fn only_leaf_timeline(archive: &Archive, all: &[String]) -> Result<String, ArchiveError> {
-    let (mut leaves, mut times, mut choices) = (all.to_vec(), BTreeMap::new(), String::new());
-    for (id, summary) in archive.summaries(None).await? {
-        match summary {
-            Ok(summary) => {
-                leaves.retain(|leaf| *leaf != summary.parent);
-                let (cluster, time) = (summary.cluster_id, time_text(summary.time));
-                choices += &format!("\n{id} of cluster {cluster:x} until {time}");
-                times.insert(id, unix_ms(summary.time));
-            }
-            Err(
-                error @ (ArchiveError::Store(_) | ArchiveError::Key(_) | ArchiveError::Level(_)),
-            ) => return Err(error),
-            Err(error) => choices += &format!("\n{id}, which cannot be read: {error}"),
-        }
-    }
-    match &leaves[..] {
-        [only] if times.get(only) == times.values().max() => Ok(only.clone()),
-        _ => Err(not_found(format!(
-            "no timeline continues all others, so give one as --timeline:{choices}"
-        ))),
-    }
 }
 
 fn not_found(text: impl Into<String>) -> ArchiveError {

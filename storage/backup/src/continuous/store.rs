@@ -3,10 +3,10 @@
 use crate::continuous::directory::{self, NewFile, blocking};
 use crate::continuous::manifest::Object;
 use crate::continuous::{ArchiveError, bucket, store_failure};
-use crate::file::ReadAt;
 use crate::file::encryption::{
     CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, TAG_BYTES,
 };
+use crate::file::{Progress, ReadAt};
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -20,6 +20,7 @@ use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Chunks in one request. S3 needs at least 5 MiB in a part of an upload.
@@ -45,6 +46,8 @@ pub struct Archive {
     /// How long a download is retried after transient failures. It is zero for the uploader, which
     /// tries again in its next round.
     pub(crate) retry_timeout: Duration,
+    /// Counts the downloaded bytes.
+    pub downloaded: Arc<Progress>,
     /// An outage begins after this many requests.
     #[cfg(test)]
     pub(crate) requests_left: parking_lot::Mutex<u64>,
@@ -79,6 +82,7 @@ impl Archive {
             key,
             path: url.strip_prefix("file://").map(PathBuf::from),
             retry_timeout: Duration::ZERO,
+            downloaded: Arc::default(),
             #[cfg(test)]
             requests_left: u64::MAX.into(),
         })
@@ -307,6 +311,7 @@ impl Archive {
                 }
             }
             offset = end;
+            self.downloaded.add(read.len());
             let Some(cipher) = &mut cipher else {
                 each(&read)?;
                 continue;

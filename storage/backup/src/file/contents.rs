@@ -16,9 +16,6 @@ use std::collections::BTreeSet;
 pub const REVISION_MAX: i64 = VALIDATOR.counter_max();
 const VALIDATOR: Validator = Validator(CopyPath::EtcdFile);
 
-/// Receives the rows during the verification.
-pub(crate) type RowCallback<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
-
 /// Who wrote a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -29,6 +26,7 @@ pub enum Format {
 }
 
 /// What a backup contains. The first five fields are those of `etcdutl snapshot status`.
+#[derive(Clone)]
 pub struct Contents {
     /// CRC-32C of all buckets.
     pub hash: u32,
@@ -88,24 +86,16 @@ impl BumpError {
 }
 
 impl Contents {
-    /// Raises the revision by `amount` and compacts there, unless it is 0.
-    ///
-    /// # Errors
-    /// [`BumpError`].
-    pub fn bump_revision(&mut self, amount: i64, marks_compacted: bool) -> Result<(), BumpError> {
-        BumpError::check(amount, marks_compacted, self.records.revision)?;
-        if amount > 0 {
-            self.records.revision += amount;
-            self.records.compacted = Some(self.records.revision);
-        }
-        Ok(())
+    /// Sets the revision, which must not fall, and compacts there.
+    pub fn continue_at(&mut self, revision: i64) {
+        self.records.revision = revision;
+        self.records.compacted = Some(revision);
     }
 
-    /// Reads and verifies a whole database, and passes its rows to `each`.
+    /// Reads and verifies a whole database.
     pub(crate) fn of_database(
         source: &dyn ReadAt,
         progress: &Progress,
-        each: RowCallback<'_>,
     ) -> Result<Contents, BackupError> {
         let database = Database::open(source)?;
         let mut metadata = DatabaseMetadata::read(&database)?;
@@ -134,7 +124,6 @@ impl Contents {
                 {
                     let invalid = |error| BackupError::record(buckets::KEY, &element, error);
                     check.add(&row).map_err(invalid)?;
-                    each(row)?;
                 }
             }
             if name == buckets::KEY {

@@ -9,6 +9,7 @@
 
 pub mod bolt;
 mod buckets;
+mod closed_file;
 mod contents;
 mod elements;
 pub mod encryption;
@@ -31,6 +32,7 @@ mod users;
 pub mod wal;
 
 pub use bolt::ReadAt;
+pub(crate) use closed_file::ClosedFile;
 pub use contents::{BumpError, Contents, Format, REVISION_MAX};
 pub use error::BackupError;
 pub use export::{ExportError, Origin, write, write_rows};
@@ -39,7 +41,7 @@ pub use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use in_order::Layout;
 pub use open::{Backup, HashCheck, append_hash};
 pub use platform::{OtherTenant, Platform, PlatformError};
-pub use progress::{Progress, with_progress};
+pub use progress::{Progress, ProgressBar, with_progress};
 pub use spare_file::{SpareFile, check_room};
 pub use summary::SnapshotSummary;
 pub use temporary_file::TemporaryFile;

@@ -1,15 +1,16 @@
 //! Opens, verifies and reads a snapshot file that Holdfast or etcd wrote.
 
 use crate::file::bolt::{Database, ReadAt};
-use crate::file::contents::RowCallback;
 use crate::file::rows::{RowReader, kept_rows};
-use crate::file::{BackupError, Contents, Format, Progress, buckets, etcd_directory};
+use crate::file::{
+    BackupError, ClosedFile, Contents, Format, Progress, TemporaryFile, buckets, etcd_directory,
+};
 use holdfast_storage::{Row, crc32c};
 use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{Write, sink};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use tempfile::NamedTempFile;
 
 /// A file ends with a checksum if `length % SECTOR_BYTES == HASH_BYTES`, because the database
 /// itself consists of whole sectors.
@@ -42,26 +43,12 @@ impl Backup {
     /// # Errors
     /// [`BackupError`].
     pub fn open(path: &Path, check: HashCheck, progress: &Progress) -> Result<Backup, BackupError> {
-        Backup::open_with_rows(path, check, progress, |_| Ok(()))
-    }
-
-    /// Like [`Backup::open`], and passes on the rows in the same pass. They must not be used unless
-    /// the result is `Ok`.
-    ///
-    /// # Errors
-    /// The errors of `each`, and [`BackupError`].
-    pub fn open_with_rows(
-        path: &Path,
-        check: HashCheck,
-        progress: &Progress,
-        mut each: impl FnMut(Row) -> Result<(), BackupError>,
-    ) -> Result<Backup, BackupError> {
         if !path.is_dir() {
             let file = etcd_directory::open_locked(path)?;
-            return Backup::read(Box::new(file), check, progress, &mut each);
+            return Backup::verify(Box::new(file), check, progress);
         }
         let file = etcd_directory::open_database(path)?;
-        let mut backup = Backup::read(Box::new(file), HashCheck::Skipped, progress, &mut each)?;
+        let mut backup = Backup::verify(Box::new(file), HashCheck::Skipped, progress)?;
         etcd_directory::check_wal(path, backup.contents.index)?;
         if backup.contents.members > 1 {
             backup.contents.notes.push(format!(
@@ -81,15 +68,6 @@ impl Backup {
         check: HashCheck,
         progress: &Progress,
     ) -> Result<Backup, BackupError> {
-        Backup::read(source, check, progress, &mut |_| Ok(()))
-    }
-
-    fn read(
-        source: Box<dyn ReadAt>,
-        check: HashCheck,
-        progress: &Progress,
-        each: RowCallback<'_>,
-    ) -> Result<Backup, BackupError> {
         let length = source.length()?;
         progress.begin(length);
         let has_hash = length % SECTOR_BYTES == HASH_BYTES;
@@ -98,7 +76,7 @@ impl Backup {
             let check = || check_hash(&*source, length);
             let hash = is_hashed.then(|| std::thread::Builder::new().spawn_scoped(scope, check));
             let hash = hash.transpose()?;
-            let contents = Contents::of_database(&*source, progress, each);
+            let contents = Contents::of_database(&*source, progress);
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
             Ok::<_, BackupError>((contents, hash))
         })?;
@@ -111,14 +89,23 @@ impl Backup {
         Ok(Backup { source, contents })
     }
 
-    /// Writes a snapshot that has no SHA-256 yet, and then that hash.
+    /// Verifies the snapshot that `write` writes, without a SHA-256, to an encrypted file in
+    /// `directory`. The file is removed with the result.
     ///
     /// # Errors
-    /// The errors of both files.
-    pub fn copy_with_hash(&self, mut out: impl Write) -> std::io::Result<()> {
-        let hash = sha256(&*self.source, self.source.length()?, &mut out)?;
-        out.write_all(&hash)?;
-        out.flush()
+    /// The errors of `write`, and [`BackupError`].
+    pub fn in_temporary_file<T, E: From<BackupError>>(
+        directory: &Path,
+        write: impl FnOnce(&mut TemporaryFile) -> Result<T, E>,
+    ) -> Result<(Backup, T), E> {
+        let named = NamedTempFile::new_in(directory).map_err(BackupError::Io)?;
+        let (file, path) = named.into_parts();
+        let mut file = TemporaryFile::new(file).map_err(BackupError::Io)?;
+        let written = write(&mut file)?;
+        let file = file.close(|file| ClosedFile::new(file, path));
+        let source = Box::new(file.map_err(BackupError::Io)?);
+        let backup = Backup::verify(source, HashCheck::Skipped, &Progress::default())?;
+        Ok((backup, written))
     }
 
     /// From now on, rows that the last compaction had yet to remove are not read.
@@ -177,21 +164,16 @@ impl Backup {
 /// The errors of the file.
 pub fn append_hash(file: &File) -> std::io::Result<()> {
     let length = file.length()?;
-    file.write_all_at(&sha256(file, length, sink())?, length)
+    file.write_all_at(&sha256(file, length)?, length)
 }
 
-/// The SHA-256 of the first `end` bytes, which are also written to `copy`.
-pub(crate) fn sha256(
-    source: &dyn ReadAt,
-    end: u64,
-    mut copy: impl Write,
-) -> std::io::Result<[u8; HASH_BYTES as usize]> {
+/// The SHA-256 of the first `end` bytes.
+pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH_BYTES as usize]> {
     let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
     for at in (0..end).step_by(HASH_STEP_BYTES as usize) {
         buffer.resize(HASH_STEP_BYTES.min(end - at) as usize, 0);
         source.fill(&mut buffer, at)?;
         hash.update(&buffer);
-        copy.write_all(&buffer)?;
     }
     Ok(hash.finalize().into())
 }
@@ -199,7 +181,7 @@ pub(crate) fn sha256(
 fn check_hash(source: &dyn ReadAt, length: u64) -> Result<(), BackupError> {
     let (end, mut found) = (length - HASH_BYTES, [0; HASH_BYTES as usize]);
     source.fill(&mut found, end)?;
-    match sha256(source, end, sink())? == found {
+    match sha256(source, end)? == found {
         true => Ok(()),
         false => Err(BackupError::OtherHash),
     }

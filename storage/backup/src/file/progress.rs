@@ -1,8 +1,10 @@
 //! How far a backup has been read, and a progress bar.
 
 use std::io::{IsTerminal, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Counts the bytes that were read, for another thread to show.
@@ -13,11 +15,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn add(&self, bytes: usize) {
+    /// Counts bytes as read.
+    pub fn add(&self, bytes: usize) {
         self.read_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(crate) fn begin(&self, file_bytes: u64) {
+    /// Begins a pass over this many bytes.
+    pub fn begin(&self, file_bytes: u64) {
         self.read_bytes.store(0, Relaxed);
         self.file_bytes.store(file_bytes, Relaxed);
     }
@@ -32,31 +36,59 @@ impl Progress {
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const BAR_COLUMNS: u64 = 40;
 
-/// Runs `work` on this thread, and shows how far it is if stderr is a terminal.
-/// The bar is erased at the end.
-pub fn with_progress<T>(label: &str, work: impl FnOnce(&Progress) -> T) -> T {
-    let progress = &Progress::default();
-    if !std::io::stderr().is_terminal() {
-        return work(progress);
+/// Without a terminal, as in a pod's log, a line is printed this often.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Shows a [`Progress`] on stderr until it is dropped. A terminal's bar is erased then.
+pub struct ProgressBar(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+
+impl ProgressBar {
+    /// Shows nothing if no thread can be started.
+    pub fn show(label: &'static str, progress: Arc<Progress>) -> ProgressBar {
+        let (working, ended) = mpsc::channel();
+        let thread = std::thread::Builder::new().spawn(move || draw(label, &progress, &ended));
+        ProgressBar(thread.ok().map(|thread| (working, thread)))
     }
-    let (working, ended) = mpsc::channel::<()>();
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            // A closed terminal is no reason to stop.
-            while ended.recv_timeout(REDRAW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let (done, all) = progress.get();
-                let filled = (done.saturating_mul(BAR_COLUMNS) / all.max(1)).min(BAR_COLUMNS);
-                let (bar, width) = ("=".repeat(filled as usize), BAR_COLUMNS as usize);
-                let (done, all) = (done / 1_000_000, all / 1_000_000);
-                let _ = write!(
-                    std::io::stderr(),
-                    "\r{label} [{bar:width$}] {done} of {all} MB"
-                );
-            }
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        });
-        let result = work(progress);
-        drop(working);
-        result
-    })
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        if let Some((working, thread)) = self.0.take() {
+            drop(working);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Errors are ignored, because a closed terminal is no reason to stop.
+fn draw(label: &str, progress: &Progress, ended: &mpsc::Receiver<()>) {
+    let mut out = std::io::stderr();
+    let is_terminal = out.is_terminal();
+    let interval = if is_terminal {
+        REDRAW_INTERVAL
+    } else {
+        LINE_INTERVAL
+    };
+    while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        let (done, all) = progress.get();
+        let all = all.max(done).max(1);
+        let filled = done.saturating_mul(BAR_COLUMNS) / all;
+        let (bar, width) = ("=".repeat(filled as usize), BAR_COLUMNS as usize);
+        let (done, all) = (done / 1_000_000, all / 1_000_000);
+        let _ = if is_terminal {
+            write!(out, "\r{label} [{bar:width$}] {done} of {all} MB")
+        } else {
+            writeln!(out, "{label}: {done} of {all} MB")
+        };
+    }
+    if is_terminal {
+        let _ = write!(out, "\r\x1b[K");
+    }
+}
+
+/// Runs `work` on this thread, with a [`ProgressBar`].
+pub fn with_progress<T>(label: &'static str, work: impl FnOnce(&Progress) -> T) -> T {
+    let progress = Arc::new(Progress::default());
+    let _bar = ProgressBar::show(label, progress.clone());
+    work(&progress)
 }

@@ -17,11 +17,9 @@ pub enum CopyPath {
     PlatformFile,
     /// The continuous backup.
     Archive,
-    /// `snapshot restore --to-tenant`.
-    RestoreToTenant,
     /// `holdfastctl migrate`.
     Migrate,
-    /// `tenant rollback`.
+    /// `restore tenant`.
     Rollback,
     /// `tenant move`.
     Move,
@@ -29,12 +27,11 @@ pub enum CopyPath {
 
 impl CopyPath {
     /// All paths, in the order of the table's columns.
-    pub const ALL: [CopyPath; 8] = [
+    pub const ALL: [CopyPath; 7] = [
         CopyPath::RaftSnapshot,
         CopyPath::EtcdFile,
         CopyPath::PlatformFile,
         CopyPath::Archive,
-        CopyPath::RestoreToTenant,
         CopyPath::Migrate,
         CopyPath::Rollback,
         CopyPath::Move,
@@ -107,87 +104,87 @@ impl Content {
         match self {
             Content::Keys => (
                 "keys and values",
-                [Copied, Copied, Copied, Copied, Copied, Copied, Copied, Copied],
+                [Copied, Copied, Copied, Copied, Copied, Copied, Copied],
                 "",
             ),
             Content::History => (
                 "earlier revisions of keys",
-                [Copied, Copied, Copied, Copied, Copied, Copied, LeftOut, Copied],
+                [Copied, Copied, Copied, Copied, Copied, LeftOut, Copied],
                 "A rollback writes each key at a new revision.",
             ),
             Content::Writers => (
                 "users' used quota",
-                [Copied, Copied, Copied, Copied, Copied, LeftOut, Copied, Copied],
+                [Copied, Copied, Copied, Copied, LeftOut, Copied, Copied],
                 "Users are matched by name, in a rollback. A migration's watch names no writers.",
             ),
             Content::LeaseOwners => (
                 "owners of leases",
-                [Copied, Copied, Copied, Copied, LeftOut, LeftOut, LeftOut, Copied],
+                [Copied, Copied, Copied, Copied, LeftOut, LeftOut, Copied],
                 "Users get new ids in an import, so their leases follow the rule for leases without an owner.",
             ),
             Content::Settings => (
                 "UID, name, mode, limits, address, client CAs, owner",
-                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, LeftOut, Copied],
+                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, Copied],
                 "The other paths keep those of the tenant that they fill.",
             ),
             Content::Record(RecordKind::Revision) => (
                 "revision",
-                [Copied, Converted, Copied, Converted, Converted, Converted, LeftOut, Converted],
+                [Copied, Converted, Copied, Converted, Converted, LeftOut, Converted],
                 "A rollback raises it.",
             ),
             Content::Record(RecordKind::Compacted) => (
                 "compacted revision",
-                [Copied, Converted, Copied, Converted, Converted, Converted, LeftOut, Converted],
+                [Copied, Converted, Copied, Converted, Converted, LeftOut, Converted],
                 "",
             ),
             Content::Record(RecordKind::Lease) => (
                 "leases",
-                [Copied, Converted, Copied, Copied, Converted, Converted, Converted, Copied],
+                [Copied, Converted, Copied, Copied, Converted, Converted, Copied],
                 "A rollback takes only leases with keys, and gives them new ids.",
             ),
             Content::Record(RecordKind::Alarm) => (
                 "alarms",
-                [Copied, Converted, Copied, Copied, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, Converted, Copied, Copied, LeftOut, LeftOut, LeftOut],
                 "A restore leaves out a NOSPACE that the quota has raised.",
             ),
             Content::Record(RecordKind::Auth) => (
                 "users, roles, issuers, revocations",
-                [Copied, Converted, Copied, Copied, Converted, Converted, Converted, Copied],
+                [Copied, Converted, Copied, Copied, Converted, Converted, Copied],
                 "Imports and rollbacks keep the present root and revocations. A rollback needs --with-users.",
             ),
             Content::Record(RecordKind::OwnedLeases) => (
                 "rule that leases have owners",
-                [Copied, Converted, Copied, Copied, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, Converted, Copied, Copied, LeftOut, LeftOut, LeftOut],
                 "It is the cluster's rule, and only `default` records it.",
             ),
             Content::Record(RecordKind::Import) => (
                 "unfinished import",
-                [Copied, LeftOut, Copied, LeftOut, LeftOut, LeftOut, LeftOut, Copied],
+                [Copied, LeftOut, Copied, LeftOut, LeftOut, LeftOut, Copied],
                 "A restore of the archive must --exclude such a tenant.",
             ),
             Content::Record(RecordKind::Fence) => (
                 "fence of a migration",
-                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, LeftOut, Copied],
+                [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, Copied],
                 "",
             ),
             Content::Record(RecordKind::Rollback) => (
                 "unfinished rollback",
-                [Copied, LeftOut, Converted, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, LeftOut, Converted, LeftOut, LeftOut, LeftOut, LeftOut],
                 "The platform file has a committed one. The other paths wait for its end, or refuse.",
             ),
             Content::Record(RecordKind::Queued) => (
                 "backlog",
-                [Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
                 "The other paths take the state before or after these commands.",
             ),
             Content::Record(RecordKind::AccessChanged) => (
                 "log index of the last change of access",
-                [Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Copied, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
                 "It is valid only with this cluster's log.",
             ),
             Content::Record(RecordKind::Quarantine) => (
                 "quarantine",
-                [Converted, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
+                [Converted, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut, LeftOut],
                 "The receiver gets a damaged tenant from another member. The other paths need a good copy.",
             ),
         }

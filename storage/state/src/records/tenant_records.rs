@@ -15,7 +15,7 @@ use holdfast_storage::lease::{LeaseRecord, RecordError};
 use holdfast_storage::{RecordKind, TenantId};
 
 /// The state records that [`CopyPath::EtcdFile`] carries. Imports and rollbacks start from them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct TenantRecords {
     /// The current revision.
     pub revision: i64,

@@ -295,27 +295,11 @@ impl Registry {
         Some(self.recent.iter().skip(known).copied().collect())
     }
 
-    /// Updates an outdated backup of the registry to the `present` tenants other than `default`.
-    /// Those that it knows keep their settings, and get their present names.
-    #[must_use]
-    pub fn with_tenants(&self, present: impl Iterator<Item = TenantRecord>) -> Registry {
-        let mut updated = self.clone();
-        for id in self.records.keys().filter(|id| **id != TenantId::DEFAULT) {
-            updated.unlink(*id);
-        }
-        for record in present {
-            match self.with_uid(record.uid) {
-                Some((id, known)) if !known.is_elsewhere() => {
-                    let (name, known) = (record.name, TenantRecord::clone(known));
-                    updated.set(id, TenantRecord { name, ..known });
-                }
-                _ => {
-                    updated.last = TenantId(updated.last.0.saturating_add(1));
-                    updated.set(updated.last, record);
-                }
-            }
-        }
-        updated
+    /// Replaces a tenant's record in the registry of a backup, for example by one with later CAs.
+    pub fn replace_record(&mut self, id: TenantId, record: TenantRecord) {
+        let sequences = record.client_cas.iter().map(|ca| ca.sequence);
+        self.last_sequence = sequences.fold(self.last_sequence, u64::max);
+        self.set(id, record);
     }
 
     /// Checks records from outside the cluster. Returns the reason if they contradict each other.

@@ -105,7 +105,7 @@ pub enum ImportError {
     RollingBack,
     /// A client uses a tenant between its reset and the commit of a rollback.
     #[error(
-        "etcdserver: the tenant's data was damaged, and it serves again after `holdfastctl tenant rollback`"
+        "etcdserver: the tenant's data was damaged, and it serves again after `holdfastctl restore tenant`"
     )]
     AwaitingRollback,
     /// A client uses a fenced tenant.

@@ -79,9 +79,7 @@ impl Validator {
     /// and a restored one can start.
     pub const fn counter_max(self) -> i64 {
         match self.0 {
-            CopyPath::RestoreToTenant | CopyPath::Migrate | CopyPath::Rollback => {
-                IMPORTED_REVISION_MAX / 2
-            }
+            CopyPath::Migrate | CopyPath::Rollback => IMPORTED_REVISION_MAX / 2,
             CopyPath::Move => IMPORTED_REVISION_MAX,
             CopyPath::EtcdFile | CopyPath::PlatformFile | CopyPath::Archive => REVISION_MAX / 2,
             CopyPath::RaftSnapshot => REVISION_MAX,

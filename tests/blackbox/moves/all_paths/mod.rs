@@ -1,4 +1,4 @@
-//! There are eight ways (*paths*) to copy a tenant, such as a snapshot, a migration and a move.
+//! There are seven ways (*paths*) to copy a tenant, such as a snapshot, a migration and a move.
 //! `docs/reference/tenant-contents.md` has a table of the parts that each one copies. These tests
 //! send sample tenants along each path, and compare what arrives with that table.
 
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cluster::catchup::{assert_got_snapshot, cut};
 use holdfast_doubles::TestCa;
-use holdfast_harness::{Running, cluster::ClusterOptions, holdfast_only};
+use holdfast_harness::{Running, cluster::ClusterOptions, holdfast_only, outcome};
 use sample::{ISSUER, Location, Observation, Sample, create_tenant};
 use std::collections::BTreeMap;
 
@@ -126,7 +126,7 @@ impl Original {
     }
 }
 
-/// The three paths that read a tenant's own snapshot.
+/// The two paths that read a tenant's own snapshot.
 async fn copy_by_file(
     table: &mut Table,
     original: &Original,
@@ -137,33 +137,21 @@ async fn copy_by_file(
     let file = source.path(&format!("{name}.db")).display().to_string();
     if let Err(error) = original.on(source).run(&format!("snapshot save {file}")) {
         assert!(error.contains("being imported"), "{name}: {error}");
-        for path in ["etcd file", "restore --to-tenant", "rollback"] {
+        for path in ["etcd file", "rollback"] {
             table.check_refused(path, original);
         }
         return;
     }
-    restored.restore(&format!("snapshot restore {file} --ignore-other-restores"));
+    restored.restore(&format!("snapshot restore {file}"));
     table
         .check("etcd file", original, &Location::new(restored, None))
         .await;
-    for (path, suffix, command) in [
-        (
-            "restore --to-tenant",
-            "restored",
-            format!("snapshot restore {file} --to-tenant"),
-        ),
-        (
-            "rollback",
-            "rolled-back",
-            format!("tenant rollback --with-users --snapshot={file}"),
-        ),
-    ] {
-        let name = format!("{name}-{suffix}");
-        let ca = Box::pin(create_tenant(target, &name)).await;
-        let copy = Location::new(target, Some(&ca));
-        copy.run(&format!("{command} {name}")).unwrap();
-        table.check(path, original, &copy).await;
-    }
+    let name = format!("{name}-restored");
+    let ca = Box::pin(create_tenant(target, &name)).await;
+    let copy = Location::new(target, Some(&ca));
+    copy.run(&format!("restore tenant {name} {file} --with-users"))
+        .unwrap();
+    table.check("rollback", original, &copy).await;
 }
 
 async fn migrate(table: &mut Table, original: &Original, [source, target]: [&Side; 2]) {
@@ -208,10 +196,7 @@ async fn copy_platform(
     let file = source.path("all.db").display().to_string();
     let platform = Location::new(source, None);
     platform.run(&format!("snapshot save {file}")).unwrap();
-    restored.restore(&format!(
-        "snapshot restore {file} {} --ignore-other-restores",
-        archive.key()
-    ));
+    restored.restore(&format!("snapshot restore {file} {}", archive.key()));
     for original in originals {
         table
             .check("platform file", original, &original.on(restored))
@@ -219,8 +204,8 @@ async fn copy_platform(
     }
 
     archive.wait_current(source).await;
-    let restore = archive.command("restore --ignore-other-restores");
-    let error = platform.run(&restore).unwrap_err();
+    let restore = archive.command("restore cluster");
+    let error = platform.run(&format!("{restore} --dry-run")).unwrap_err();
     assert!(
         error.contains("no backup of its unfinished import"),
         "{error}"
@@ -255,11 +240,8 @@ async fn the_restore_of_a_lost_site_copies_what_both_the_archive_and_a_move_copy
     archive.wait_current(&source).await;
     source.cluster.kill(0);
     let names = Sample::ALL.map(Sample::name).join(",");
-    let restore = format!(
-        "{} --accept=backup --tenant={names}",
-        archive.restore_into(&target)
-    );
-    let error = Location::new(&target, None).run(&restore).unwrap_err();
+    let flags = archive.command(&format!("--accept=backup --tenant={names}"));
+    let error = outcome(&mut target.restore_site(&flags)).unwrap_err();
     assert!(error.contains("not restored: importing."), "{error}");
     for original in originals.iter().filter(|it| it.sample != Sample::Importing) {
         let arrived = Box::pin(original.sample.observe(&original.on(&target))).await;
@@ -278,7 +260,7 @@ async fn the_restore_of_a_lost_site_copies_what_both_the_archive_and_a_move_copy
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "copies four tenants by eight paths"]
+#[ignore = "copies four tenants by seven paths"]
 async fn each_path_copies_exactly_the_parts_of_a_tenant_that_the_reference_lists() {
     holdfast_only!();
     let (mut table, archive) = (Table::parse(), Archive::default());

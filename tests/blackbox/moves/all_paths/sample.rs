@@ -25,7 +25,6 @@ pub(super) const ISSUER: &str = "https://issuer.test";
 const ISSUER_KEYS: &str =
     r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 const PASSWORD: &str = "long-enough-password";
-/// Above the revisions that a rollback gives to a new tenant.
 const COMPACTED: i64 = 20;
 
 /// Names of rows of the table, each with the observed value of every item that the row lists.

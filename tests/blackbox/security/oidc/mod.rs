@@ -320,20 +320,19 @@ async fn issuers_and_built_in_roles_survive_every_kind_of_restore() {
     let (state, _) = root.access_export().await;
 
     let endpoint = format!("--endpoints=127.0.0.1:{}", server.port);
-    // Runs `holdfastctl snapshot` as the user `name` in the tenant of `ca`.
-    let snapshot = |ca: &TestCa, name: &str, arguments: &str| {
+    // Runs `holdfastctl` as the user `name` in the tenant of `ca`.
+    let run = |ca: &TestCa, name: &str, arguments: &str| {
         let certificate = ca.issue(&TestLeaf::client(name)).unwrap();
         certificate.write(&site.path(""), "ctl").unwrap();
-        let line =
-            format!("{endpoint} --cacert=ca.crt --cert=ctl.crt --key=ctl.key snapshot {arguments}");
+        let line = format!("{endpoint} --cacert=ca.crt --cert=ctl.crt --key=ctl.key {arguments}");
         let mut command = Command::new(holdfastctl());
         command.envs(CTL_TIMEOUTS).current_dir(site.path(""));
         outcome(command.args(line.split(' '))).unwrap();
     };
-    snapshot(&acme, "job", "save acme.db");
-    snapshot(&site.ca, "root", "save all.db");
+    run(&acme, "job", "snapshot save acme.db");
+    run(&site.ca, "root", "snapshot save all.db");
     // Online, into another tenant.
-    snapshot(&copy, "root", "restore acme.db --to-tenant=copy");
+    run(&copy, "root", "restore tenant copy acme.db --with-users");
     check_restored(&server, &copy, &state, &token).await;
     // Offline, the snapshot of one tenant becomes the tenant `default`.
     for (file, ca) in [
@@ -343,8 +342,8 @@ async fn issuers_and_built_in_roles_survive_every_kind_of_restore() {
         server.server.kill();
         let data = server.server.data_dir();
         fs::remove_dir_all(&data).unwrap();
-        let restore = format!("restore {file} --data-dir={}", data.display());
-        snapshot(&site.ca, "root", &restore);
+        let restore = format!("restore cluster {file} --data-dir={}", data.display());
+        run(&site.ca, "root", &restore);
         server.server.restart();
         check_restored(&server, ca, &state, &token).await;
     }

@@ -229,10 +229,7 @@ impl Platform {
     pub(super) fn roll_back(&mut self, tenant: &TenantCopy) {
         self.run_as_root(
             tenant,
-            &format!(
-                "tenant rollback {} --snapshot=own.db --with-users",
-                tenant.name
-            ),
+            &format!("restore tenant {} own.db --with-users", tenant.name),
         );
         self.generation += 1;
     }

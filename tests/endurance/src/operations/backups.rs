@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 /// With the pause of `retry`, this is half of the interval between two uploads.
 const BACKUP_POLL_DELAY: Duration = Duration::from_secs(4);
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Saves a snapshot of one member (`docs/operations/backup.md`). The command verifies its checksum.
 pub(super) async fn save_snapshot(activity: &mut Activity) -> Result<Outcome> {
@@ -84,10 +85,10 @@ pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
     subject.tenant.begin_rewind();
     // The short timeout ends an attempt at a cluster that the tenant has left. Once an attempt has
     // staged its keys, no earlier one can commit.
-    let flags = format!("{archive} --revision={revision} --retry-timeout=20s{flag}");
+    let flags = format!("{archive} --at={revision}{flag}");
     let attempt = || async {
-        let command = format!("tenant rollback {} {flags}", subject.name());
-        subject.ctl().run(&command).await
+        let command = format!("restore tenant {} {flags}", subject.name());
+        subject.ctl().timeout(ROLLBACK_TIMEOUT).run(&command).await
     };
     if attempt().await.is_err() {
         // A moving tenant refuses a rollback, and one move could follow another for ever.
@@ -133,12 +134,14 @@ pub(super) async fn restore_into_other_cluster(activity: &mut Activity) -> Resul
         .await?;
     tenant.update(|access| access.cluster = target.index);
     let fleet = format!("certs/fleet/{}/fleet", source.name);
-    let command = format!(
-        "backup restore-into {} --source-is-gone {archive} --fleet-cert-file={fleet}.crt \
-         --fleet-key-file={fleet}.key --fleet-trusted-ca-file={fleet}-ca.crt",
-        target.urls(|ports| ports.fleet)
-    );
-    retry(|| async { target.ctl().run(&command).await }).await?;
+    let ctl = target
+        .ctl()
+        .env("ETCDCTL_ENDPOINTS", target.urls(|ports| ports.fleet))
+        .env("ETCDCTL_CACERT", format!("{fleet}-ca.crt"))
+        .env("ETCDCTL_CERT", format!("{fleet}.crt"))
+        .env("ETCDCTL_KEY", format!("{fleet}.key"));
+    let command = format!("restore site {archive}");
+    retry(|| ctl.run(&command)).await?;
     tenant.end_rewind(newest_revision(&list, uid));
     fs::remove_dir_all(copy)?;
     Ok(Outcome::Completed)

@@ -50,11 +50,9 @@ async fn restore_and_compare(
     })
     .await?;
     let (name, port) = (format!("{}-restored", cluster.name), free_port());
-    // The last flag keeps the revisions, so that they can be compared.
-    ctl.run(&format!(
-        "backup restore {archive} --data-dir={name} --ignore-other-restores"
-    ))
-    .await?;
+    let output = ctl
+        .run(&format!("restore cluster {archive} --data-dir={name}"))
+        .await?;
     let _server = start(world, cluster, &name, port)?;
 
     let restored = ctl.env("ETCDCTL_ENDPOINTS", url(port));
@@ -63,7 +61,7 @@ async fn restore_and_compare(
     let mut expected = BTreeSet::from_iter(tenants.iter().map(|tenant| tenant.access().name));
     expected.insert("default".to_owned());
     for tenant in tenants {
-        let compared = compare(cluster, tenant, port).await;
+        let compared = compare(cluster, tenant, port, &output).await;
         world
             .journal
             .check(CHECK, compared.context(tenant.access().name));
@@ -98,15 +96,21 @@ fn start(world: &World, cluster: &Cluster, name: &str, port: u16) -> Result<Chil
 }
 
 /// Compares the restored keys with what clients have seen, and the access with the running tenant.
-async fn compare(cluster: &Cluster, tenant: &Tenant, port: u16) -> Result<()> {
+/// Only the restore's `output` has the revision of the backup, because the restore raises it.
+async fn compare(cluster: &Cluster, tenant: &Tenant, port: u16, output: &str) -> Result<()> {
     let certificate = tenant.access().directory.join("client.crt");
     let root = lazy_client(port, Some(cluster.tls(&certificate)?));
     let found = root.range(wire::everything()).await?;
     let (revision, keys) = tenant.contents();
+    let summary = format!("Tenant {}: revision {revision} with", tenant.access().name);
+    ensure!(
+        output.contains(&summary),
+        "its backup is not of revision {revision}"
+    );
     let sizes = (wire::revision(&found.header), found.kvs.len());
     ensure!(
-        sizes == (revision, keys.len()),
-        "it has revision {} with {} keys instead of revision {revision} with {}",
+        sizes.0 > revision && sizes.1 == keys.len(),
+        "it has revision {} with {} keys instead of a revision above {revision} with {}",
         sizes.0,
         sizes.1,
         keys.len()

@@ -100,15 +100,12 @@ impl Cluster {
         let backup = Backup::verify(Box::new(file.into_inner()), HashCheck::Skipped, &progress)?;
         let mut platform = backup.platform()?.ok_or("the file has no tenants")?;
         let mut contents = Vec::new();
-        let tenants = platform.read(
-            &keys,
-            |_| true,
-            &progress,
-            |id, row| {
-                contents.push(Change::PutRow(id, row));
-                Ok(())
-            },
-        )?;
+        let ids = Vec::from_iter(platform.others().map(|(id, _)| id));
+        let tenants = platform.verify(&keys, &ids, &progress)?;
+        platform.read_rows(&keys, &ids, &progress, &mut |id, row| {
+            contents.push(Change::PutRow(id, row));
+            Ok(())
+        })?;
         platform.registry.prepare_restore();
         let mut records = platform.registry.to_records();
         records.retain(|(key, _)| {

@@ -514,6 +514,11 @@ int linkat(int old_dir, const char *old, int new_dir, const char *new, int flags
 {
     char from[PATH_MAX], to[PATH_MAX];
     bool comes = control != NULL && path_below_root(new_dir, new, to);
+    /* Like an SMB share. */
+    if (getenv("FAULT_DISK_NO_HARD_LINKS") != NULL) {
+        errno = EIO;
+        return -1;
+    }
     if (!comes)
         return (int)syscall(SYS_linkat, old_dir, old, new_dir, new, flags);
     if (!path_below_root(old_dir, old, from))

@@ -122,30 +122,3 @@ async fn a_new_leader_finds_a_damaged_chain_and_does_not_count_it() {
     world.assert_current().await;
     assert_eq!(world.health(), (Some(0), false));
 }
-
-#[tokio::test]
-async fn only_a_late_minority_joins_a_restore_whose_cluster_has_started() {
-    let mut world = backed_up().await;
-    let recovery = world.open(world.timeline().id).await.unwrap();
-    let begin = async |member| {
-        recovery
-            .begin_restore("", member, &["a", "b", "c"], 9)
-            .await
-            .unwrap()
-    };
-    for member in ["a", "b"] {
-        let (restore, has_joined) = begin(member).await;
-        assert_eq!(has_joined, member == "b");
-        recovery.finish_restore(&restore, member).await.unwrap();
-    }
-    // The restored cluster starts a timeline. The third member can still join the restore.
-    world.start_on_disks(Vec::new(), 1);
-    world.round().await;
-    let (first, has_joined) = begin("c").await;
-    assert!(has_joined);
-    // With one receipt lost, joining could bootstrap that cluster twice, so a new restore begins.
-    let receipt = format!("restores/{:016x}-{}", first.id, hex::encode("a"));
-    world.archive().delete(&receipt).await.unwrap();
-    let (second, _) = begin("a").await;
-    assert!(second.id != first.id && second.revision(UID) > first.revision(UID));
-}

@@ -296,25 +296,25 @@ async fn a_timeline_is_the_default_until_it_has_a_sibling() {
 }
 
 #[tokio::test]
-async fn a_second_before_a_restore_is_found_in_the_parent_timeline() {
+async fn the_newest_timeline_is_chosen_although_its_ancestors_cannot_be_read() {
     let mut world = backed_up().await;
-    let (contents, index) = disks(&world);
-    let before = (write(&world).await.0, world.timeline().id);
-    world.round().await;
-    write(&world).await;
-    world.start_on_disks(contents, index);
-    world.round().await;
-    let after = (write(&world).await.0, world.timeline().id);
-    world.round().await;
-    assert_ne!(before.1, after.1);
-    for (target, timeline) in [before, after] {
-        let mut recovery = world.open(after.1).await.unwrap();
-        recovery.rewind(target).await.unwrap();
-        assert_eq!(
-            recovery.timeline,
-            crate::continuous::manifest::timeline_name(timeline)
-        );
+    let mut earlier = Vec::new();
+    for _ in 0..2 {
+        let (contents, index) = disks(&world);
+        write(&world).await;
+        world.round().await;
+        earlier.push(world.timeline().id);
+        world.start_on_disks(contents, index);
+        write(&world).await;
+        world.round().await;
     }
+    assert!(!world.open(earlier[1]).await.unwrap().is_newest);
+    for id in earlier {
+        let directory = world.folder.path().join(format!("{id:032x}/manifest"));
+        std::fs::write(directory.join("000000009999"), "in cold storage").unwrap();
+    }
+    let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
+    assert!(opened.unwrap().is_newest);
 }
 
 #[tokio::test]

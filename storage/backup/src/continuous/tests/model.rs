@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use holdfast_auth::{AuthChange, KeyRange};
 use holdfast_state::request::DeleteRange;
-use holdfast_state::{Command, TenantChange, TenantUid, Timeline};
+use holdfast_state::{Command, TenantChange, TenantUid, Timeline, raised_revision};
 use holdfast_storage::Change;
 use object_store::aws::AmazonS3Builder;
 use object_store::prefix::PrefixStore;
@@ -15,14 +15,12 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 const STEPS: usize = 120;
-/// More than a history has writes.
-const BUMP: i64 = 1_000;
 
 /// The life of one cluster.
 #[derive(Default)]
@@ -44,7 +42,6 @@ struct Model {
     /// The names of damaged objects, and old contents that can be replayed.
     damaged: Vec<String>,
     recorded: Vec<Bytes>,
-    restore_ids: BTreeSet<u64>,
     restored_seconds: usize,
 }
 
@@ -172,34 +169,15 @@ impl Model {
         let parent = all.choose(&mut self.random).unwrap();
         let recovery = self.world.open(parent).await?;
         let (registry, _) = recovery.registry(Target::Newest).await?;
-        let members = ["a", "b"];
-        let (restore, _) = recovery.begin_restore("", "a", &members, BUMP).await?;
-        for member in members {
-            assert_eq!(
-                recovery
-                    .begin_restore("", member, &members, BUMP)
-                    .await?
-                    .0
-                    .id,
-                restore.id
-            );
-            recovery.finish_restore(&restore, member).await?;
-        }
-        assert!(self.restore_ids.insert(restore.id), "a cluster id repeats");
         let (mut rows, mut records) = (Vec::new(), registry.to_records());
         for (id, record) in registry.iter() {
             let mut one = recovery.recover(record.uid, Target::Newest).await?;
             rows.extend(rows_of(&one).into_iter().map(|row| Change::PutRow(id, row)));
-            let (contents, revision) = (&mut one.backup.contents, restore.revision(record.uid));
-            let all = self.lives.iter().flat_map(|life| &life.states);
-            let mut used = all.filter_map(|(_, states)| states.get(&record.uid.0));
-            assert!(
-                used.all(|state| state.revision < revision),
-                "a revision repeats"
-            );
-            contents
-                .bump_revision(revision - contents.records.revision, true)
-                .unwrap();
+            let contents = &mut one.backup.contents;
+            contents.continue_at(raised_revision(
+                contents.records.revision,
+                self.world.time_ms(),
+            ));
             records.extend(contents.records.encode(id));
         }
         records.push(Timeline { id: 0, parent }.record());
@@ -227,9 +205,7 @@ impl Model {
             .filter(|object| object.location.as_ref().starts_with(&own));
         let victim = of_cluster.choose(&mut self.random).unwrap();
         // Choose the object of the most similar size, so that a size check cannot detect a swap.
-        let others = all.iter().filter(|other| {
-            other.location != victim.location && !other.location.as_ref().starts_with("restores")
-        });
+        let others = all.iter().filter(|other| other.location != victim.location);
         let other = others
             .min_by_key(|other| other.size.abs_diff(victim.size))
             .unwrap();
@@ -395,7 +371,6 @@ async fn run(histories: u64, store: impl Fn(u64) -> Option<Arc<dyn ObjectStore>>
             unreported: Vec::new(),
             damaged: Vec::new(),
             recorded: Vec::new(),
-            restore_ids: BTreeSet::new(),
             restored_seconds: 0,
         };
         assert!(model.round(u64::MAX).await);

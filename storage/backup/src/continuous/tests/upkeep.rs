@@ -1,9 +1,9 @@
 //! Renewals, verifications, and refused deletions.
 
 use super::world::World;
-use super::{ACME, UID, backed_up, chains, disks, revision_at, write};
+use super::{ACME, UID, backed_up, chains, revision_at, write};
 use crate::continuous::manifest::{manifest_directory, numbered_name, timeline_name};
-use crate::continuous::{ArchiveError, Manifest, Target};
+use crate::continuous::{Manifest, Target};
 use std::fs;
 use std::time::Duration;
 
@@ -111,24 +111,4 @@ async fn a_refused_deletion_stops_neither_backups_nor_other_deletions() {
     world.assert_current().await;
     assert_eq!(files.map(|file| file.exists()), [true, false, false]);
     assert_eq!(world.group.lock().failures, 1);
-}
-
-#[tokio::test]
-async fn a_restore_takes_no_revisions_from_the_summary_of_an_unrelated_timeline() {
-    let mut world = backed_up().await;
-    let ((contents, index), first) = (disks(&world), world.timeline().id);
-    write(&world).await;
-    world.round().await;
-    // A child timeline begins, and then an unrelated cluster, which stores a summary of the child.
-    world.start_on_disks(contents, index);
-    world.round().await;
-    let child = numbered_name(&manifest_directory(&timeline_name(world.timeline().id)), 1);
-    world.start_on_disks(Vec::new(), 1);
-    world.round().await;
-    world.round().await;
-    // The child's manifest becomes unreadable, so only that summary remains.
-    fs::write(world.folder.path().join(&child), "archived").unwrap();
-    let recovery = world.open(first).await.unwrap();
-    let refused = recovery.begin_restore("", "a", &["a"], 9).await;
-    assert!(matches!(refused, Err(ArchiveError::Object { name, .. }) if name == child));
 }

@@ -202,6 +202,7 @@ impl World {
             key: KeySet::parse(&self.keys),
             path: self.is_directory.then(|| self.folder.path().to_owned()),
             retry_timeout: Default::default(),
+            downloaded: Default::default(),
             requests_left: u64::MAX.into(),
         }
     }

@@ -27,8 +27,6 @@ const OBJECT_AGE_MAX_MS: u64 = RETENTION_MS + 2 * DAY_MS;
 const ALERT_PERIOD_MS: u64 = 25 * HOUR_MS;
 /// Faults and key rotations repeat after this many days.
 const CYCLE_DAYS: u64 = 30;
-/// Far more than a tenant writes in a year.
-const BUMP: i64 = 1_000_000;
 const IDLE: TenantUid = TenantUid(0x1d);
 const RULES: &str = include_str!("../../../../../deploy/prometheus/rules.yml");
 
@@ -92,7 +90,7 @@ struct Year {
 }
 
 impl Year {
-    /// The archive has the record of a restore, and a parent timeline with later revisions.
+    /// The archive has a parent timeline with later revisions.
     async fn begin() -> Year {
         let mut world = World::new(Some(Arc::new(InMemory::new())), "5a".repeat(32));
         world.options.full_interval = Duration::from_millis(DAY_MS);
@@ -105,11 +103,6 @@ impl Year {
         let (contents, index) = disks(&world);
         (0..9).for_each(|value| world.put(ACME, 0, value, 0));
         world.round().await;
-        let recovery = world.open(world.timeline().id).await.unwrap();
-        recovery
-            .begin_restore("first", "a", &["a"], BUMP)
-            .await
-            .unwrap();
         world.start_on_disks(contents, index);
         world.create("idle", IDLE);
         world.put(TenantId(3), 0, 0, 0);
@@ -249,7 +242,7 @@ impl Year {
         let (Ok(recovery), mut lost) = (self.open().await, Vec::new()) else {
             return vec![None];
         };
-        if recovery.registry(target).await.is_err() || recovery.last_restore().await.is_err() {
+        if recovery.registry(target).await.is_err() {
             lost.push(None);
         }
         for (uid, state) in states {
@@ -290,15 +283,6 @@ async fn run_without_faults(days: u64) {
             "day {day}: the archive grows"
         );
     }
-    let recovery = year.open().await.unwrap();
-    let (restore, _) = recovery
-        .begin_restore("second", "a", &["a"], BUMP)
-        .await
-        .unwrap();
-    assert!(
-        restore.revision(UID) > 2 * BUMP,
-        "the first restore is forgotten"
-    );
 }
 
 async fn run_with_faults(days: u64) {

@@ -150,6 +150,9 @@ impl Leader {
         manifest.cluster_id = uploader.options.cluster_id;
         if timeline.parent != 0 {
             manifest.parent = timeline_name(timeline.parent);
+            if manifest.ancestors.is_empty() {
+                manifest.ancestors = uploader.archive.ancestors_of(&manifest.parent).await;
+            }
         }
         let shared = LeaderContext {
             uploader: uploader.clone(),

@@ -7,7 +7,7 @@
 use super::leader_context::LeaderContext;
 use super::{Uploader, VerificationStatus};
 use crate::continuous::file::Download;
-use crate::continuous::manifest::{REGISTRY, RESTORES};
+use crate::continuous::manifest::REGISTRY;
 use crate::continuous::recovery::{DOWNLOADS_IN_FLIGHT, download_part};
 use crate::continuous::{ArchiveError, Chain, History, Manifest, Part, merge};
 use crate::file::{Backup, BackupError, HashCheck, Origin, Progress, TemporaryFile, check_room};
@@ -172,7 +172,7 @@ impl LeaderContext {
         let mut result = self.read_back(uid, &chain).await;
         let is_damaged = result.as_ref().is_err_and(is_damage);
         if uid == REGISTRY && result.is_ok() {
-            result = self.update_summaries().await;
+            result = uploader.archive.manifest(&self.timeline).await.map(drop);
         }
         if let Some(history) = self.manifest.lock().histories.get_mut(uid) {
             history.verified_at_ms = result.is_ok().then_some(time_ms).or(history.verified_at_ms);
@@ -238,33 +238,6 @@ impl LeaderContext {
         tokio::task::spawn_blocking(check)
             .await
             .map_err(io::Error::other)?
-    }
-
-    /// Reads what a restore needs besides chains: the newest manifests, and the last restore.
-    async fn update_summaries(&self) -> Result<(), ArchiveError> {
-        let archive = &self.uploader.archive;
-        let lineage = [self.timeline.clone(), self.manifest.lock().parent.clone()];
-        let mut all = archive.summaries(Some(&lineage[..])).await?;
-        let copy = self.manifest.lock().summaries.get(RESTORES).cloned();
-        match archive.last_restore(copy.as_ref()).await {
-            Ok((0, _)) => {}
-            last => drop(all.insert(
-                RESTORES.to_owned(),
-                last.map(|(number, it)| it.into_summary(number)),
-            )),
-        }
-        let (mut manifest, mut result) = (self.manifest.lock(), Ok(()));
-        manifest.summaries.retain(|name, _| all.contains_key(name));
-        for (name, summary) in all {
-            match summary {
-                Ok(_) if name == self.timeline => {}
-                Ok(summary) => manifest.set_summary(name, summary),
-                // That timeline's cluster ended before its first backup.
-                Err(ArchiveError::NotFound(_)) if name != self.timeline => {}
-                Err(error) => result = Err(error),
-            }
-        }
-        result
     }
 }
 

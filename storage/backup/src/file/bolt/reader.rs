@@ -191,6 +191,11 @@ impl<'a> Database<'a> {
         Ok(buckets)
     }
 
+    /// Permits reading the pages again. Within one pass, a page that is read twice is damage.
+    pub(crate) fn begin_pass(&self) {
+        self.visited.borrow_mut().clear();
+    }
+
     /// Reads the page `id`, to which `parent` refers, with the pages that continue it.
     fn node(&self, parent: u64, id: u64) -> Result<Node, BoltError> {
         if !(FIRST_PAGE..self.meta.pages).contains(&id) {

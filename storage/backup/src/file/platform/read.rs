@@ -6,7 +6,7 @@ use super::{
 };
 use crate::file::bolt::{Cursor, Database, FileWriter};
 use crate::file::buckets::{self, HOLDFAST};
-use crate::file::contents::{RowCallback, RowCheck, invalid};
+use crate::file::contents::{RowCheck, invalid};
 use crate::file::elements::{number, small_bucket};
 use crate::file::encryption::{Cipher, Header, KeySet};
 use crate::file::error::PlatformError;
@@ -18,14 +18,16 @@ use holdfast_storage::level::LevelError;
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::collections::VecDeque;
-use std::io::{Seek, Write};
 use std::iter::Peekable;
+use std::path::Path;
 
 const VALIDATOR: Validator = Validator(CopyPath::PlatformFile);
 
+type RowCallback<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
+
 /// What a snapshot of `default` says about the platform.
 pub struct Platform<'a> {
-    /// All tenants. Only [`Platform::read`] proves that the list is authentic.
+    /// All tenants. Only [`Platform::verify`] proves that the list is authentic.
     pub registry: Registry,
     /// The target for which `default` is fenced.
     pub fence: Option<String>,
@@ -131,57 +133,83 @@ impl Platform<'_> {
         others.map(|(id, record)| (id, record.name.escape_debug().to_string()))
     }
 
-    /// Authenticates all other tenants, and verifies the selected ones. Their rows must not be used
-    /// unless the result is `Ok`. The stream can be read once.
+    /// Authenticates all other tenants, and verifies those in `ids`, which must be ascending.
     ///
     /// # Errors
-    /// The errors of `each`, and [`BackupError`].
-    pub fn read(
+    /// [`BackupError`].
+    pub fn verify(
         &self,
         keys: &KeySet,
-        is_selected: impl Fn(TenantId) -> bool,
+        ids: &[TenantId],
         progress: &Progress,
-        mut each: impl FnMut(TenantId, Row) -> Result<(), BackupError>,
     ) -> Result<Vec<OtherTenant>, BackupError> {
         let (mut stream, mut found) = (self.stream(keys, progress)?, Vec::new());
-        for (id, name) in self.others().filter(|(id, _)| is_selected(*id)) {
-            let tenant = stream.tenant(id, self.origin, &mut |row| each(id, row));
-            found.push(tenant.map_err(|error| match error {
-                BackupError::Contents(_) => PlatformError::Tenant(name, error.into()).into(),
-                error => error,
-            })?);
-            // The rows of a running rollback follow, under the tenant's staging id.
-            stream.rows(staging_id(id), &mut |row| each(staging_id(id), row))?;
+        for (id, name) in self
+            .others()
+            .filter(|(id, _)| ids.binary_search(id).is_ok())
+        {
+            found.push(
+                stream
+                    .tenant(id, self.origin)
+                    .map_err(|error| match error {
+                        BackupError::Contents(_) => {
+                            PlatformError::Tenant(name, error.into()).into()
+                        }
+                        error => error,
+                    })?,
+            );
         }
         // Decrypt the remaining chunks too, which proves that the stream is complete.
         while stream.next_if(|_| true)?.is_some() {}
         Ok(found)
     }
 
-    /// Writes another tenant as a plain snapshot without its SHA-256, and returns its revision.
+    /// Passes on the rows of verified tenants, whose `ids` must be ascending.
     ///
     /// # Errors
-    /// [`BackupError`], also for a tenant in an import, whose data is incomplete.
+    /// The errors of `each`, and [`BackupError`] if the file has changed.
+    pub fn read_rows(
+        &self,
+        keys: &KeySet,
+        ids: &[TenantId],
+        progress: &Progress,
+        each: &mut dyn FnMut(TenantId, Row) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        let mut stream = self.stream(keys, progress)?;
+        for &id in ids {
+            stream.records(id)?;
+            // The rows of a running rollback follow, under the tenant's staging id.
+            for owner in [id, staging_id(id)] {
+                stream.rows(owner, &mut |row| each(owner, row))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes each of the tenants, whose `ids` must be ascending, to a temporary file in
+    /// `directory`.
+    ///
+    /// # Errors
+    /// [`BackupError`].
     pub fn extract(
         &self,
         keys: &KeySet,
-        id: TenantId,
+        ids: &[TenantId],
+        directory: &Path,
         progress: &Progress,
-        out: impl Write + Seek,
-    ) -> Result<i64, BackupError> {
-        let mut stream = self.stream(keys, progress)?;
-        let stored = stream.records(id)?;
-        let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
-        if transfers.import.is_some() {
-            return Err(invalid(
-                "the tenant was in an import or damaged, so its data is incomplete",
-            ));
+    ) -> Result<Vec<Backup>, BackupError> {
+        let (mut stream, mut all) = (self.stream(keys, progress)?, Vec::new());
+        for &id in ids {
+            let stored = stream.records(id)?;
+            let (records, _) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
+            let (backup, _) = Backup::in_temporary_file(directory, |file| {
+                write_database(records, self.origin, FileWriter::new(file), |add| {
+                    stream.rows(id, &mut |row| Ok(add(row)?))
+                })
+            })?;
+            all.push(backup);
         }
-        let (revision, file) = (records.revision, FileWriter::new(out));
-        write_database(records, self.origin, file, |add| {
-            stream.rows(id, &mut |row| Ok(add(row)?))
-        })?;
-        Ok(revision)
+        Ok(all)
     }
 
     fn stream<'a>(
@@ -190,6 +218,7 @@ impl Platform<'_> {
         progress: &'a Progress,
     ) -> Result<TenantStreamReader<'a>, PlatformError> {
         progress.begin(self.database.bytes());
+        self.database.begin_pass();
         Ok(TenantStreamReader {
             cipher: keys.open(&self.stream_name, &self.stream_header)?,
             chunks: self.database.cursor(STREAM_BUCKET).peekable(),
@@ -260,18 +289,10 @@ impl TenantStreamReader<'_> {
         Ok(())
     }
 
-    fn tenant(
-        &mut self,
-        id: TenantId,
-        origin: Origin,
-        each: RowCallback<'_>,
-    ) -> Result<OtherTenant, BackupError> {
+    fn tenant(&mut self, id: TenantId, origin: Origin) -> Result<OtherTenant, BackupError> {
         let (mut stored, mut check) = (self.records(id)?, RowCheck::new());
         let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
-        self.rows(id, &mut |row| {
-            check.add(&row).map_err(invalid)?;
-            each(row)
-        })?;
+        self.rows(id, &mut |row| check.add(&row).map_err(invalid))?;
 
         check.is_importing = transfers.import.is_some();
         stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));

@@ -1,7 +1,6 @@
 //! The settings of the member whose backup a command reads or restores.
 
-use super::error::{CommandError, failed_at};
-use holdfast_backup::file::encryption::KeySet;
+use super::Error;
 use holdfast_config::{Config, Outcome, UNIT_DATA_DIR};
 use holdfast_node::bootstrap::settings;
 use std::path::Path;
@@ -24,7 +23,7 @@ fn selects_systemd_unit(flags: &[String]) -> bool {
 }
 
 /// Merges the member's settings file and `flags`.
-pub(super) fn load(program: &Path, mut flags: Vec<String>) -> Result<Box<Config>, CommandError> {
+pub(super) fn load(mut flags: Vec<String>) -> Result<Box<Config>, Error> {
     if selects_systemd_unit(&flags) {
         flags.extend(settings::unit_flag());
     }
@@ -36,39 +35,31 @@ pub(super) fn load(program: &Path, mut flags: Vec<String>) -> Result<Box<Config>
         flags.extend(["srv", "token", "endpoints"].map(|name| format!("--discovery-{name}=")));
     }
     // Ignore environment variables: they may configure another server on this machine.
-    let Outcome::Serve(config) = holdfast_config::load(program, flags, [], settings::read_file)?
+    let Outcome::Serve(config) =
+        holdfast_config::load("holdfast".as_ref(), flags, [], settings::read_file)?
     else {
-        return Err(CommandError::Usage);
+        return Err("the settings describe no member".into());
     };
-    settings::adopt_service_variables(&config).map_err(|error| failed_at(program, error))?;
+    settings::adopt_service_variables(&config)
+        .map_err(|error| format!("cannot apply --env-file: {error}"))?;
     Ok(config)
 }
 
-/// The settings of the member to restore, which must have no data yet.
-pub(super) fn load_for_restore(
-    program: &Path,
-    flags: Vec<String>,
-) -> Result<Box<Config>, CommandError> {
+/// The settings of the member to restore.
+pub(super) fn load_for_restore(flags: Vec<String>) -> Result<Box<Config>, Error> {
     let has_only_files = !flags.is_empty() && flags.iter().all(|flag| names_settings_file(flag));
-    let config = load(program, flags)?;
+    let config = load(flags)?;
     // A client's settings file, for example, would restore a single member without encryption.
     if has_only_files && config.name == "default" && config.data_dir == Path::new(UNIT_DATA_DIR) {
-        return Err(CommandError::Flag(
-            "that file of settings names no member: give the member's own file, or add --name",
-        ));
+        return Err(
+            "that file of settings names no member: give the member's own file, or add --name"
+                .into(),
+        );
     }
     let is_expected =
         std::env::var_os("HOLDFAST_ENCRYPTION_KEY").is_some_and(|key| !key.is_empty());
     if is_expected && config.encryption.keys.is_empty() {
-        return Err(CommandError::Flag(
-            "a restore ignores HOLDFAST_ENCRYPTION_KEY: give --env-file or --encryption-key, or unset the variable to write plaintext",
-        ));
+        return Err("a restore ignores HOLDFAST_ENCRYPTION_KEY: give --env-file or --encryption-key, or unset the variable to write plaintext".into());
     }
-    super::directory::check_target(&config)?;
     Ok(config)
-}
-
-/// The member's backup keys.
-pub(super) fn backup_keys(config: &Config) -> Result<Option<KeySet>, CommandError> {
-    Ok(KeySet::new(&config.backup_keys, None)?)
 }

@@ -1,16 +1,27 @@
-//! `holdfast backup list`: shows the manifests of the archive.
+//! `backup list`: shows the manifests of the archive.
 
-use super::CommandError;
+use super::{Error, failure, print, source::open_archive};
+use crate::{Failure, cli::ArchiveArgs};
 use holdfast_backup::continuous::{Archive, Manifest, time_text};
 use serde_json::{Value, json};
 use std::io;
 
+pub(crate) async fn list(
+    args: &ArchiveArgs,
+    tenant: Option<&str>,
+    is_json: bool,
+) -> Result<(), Failure> {
+    let archive = open_archive(args).map_err(failure)?;
+    let text = describe(&archive, (args.timeline.as_deref(), tenant), is_json).await;
+    text.map(print).map_err(failure)
+}
+
 /// Describes all timelines or one, the newest last. Fails if one cannot be read.
-pub(super) async fn list(
+async fn describe(
     archive: &Archive,
     (timeline, tenant): (Option<&str>, Option<&str>),
     is_json: bool,
-) -> Result<String, CommandError> {
+) -> Result<String, Error> {
     let ids = match timeline {
         Some(id) => vec![id.to_owned()],
         None => archive.timelines().await?,
@@ -47,10 +58,10 @@ pub(super) async fn list(
         }
     }
     match is_json {
-        _ if !failures.is_empty() => Err(CommandError::Incomplete(text + &failures.join("\n"))),
-        _ if all.is_empty() => Err(CommandError::Flag(
-            "--backup-url has no backups, or none of --tenant",
-        )),
+        _ if !failures.is_empty() => {
+            Err(format!("the backups are incomplete:\n{text}{}", failures.join("\n")).into())
+        }
+        _ if all.is_empty() => Err("--backup-url has no backups, or none of --tenant".into()),
         true => Ok(format!("{}\n", json!({"timelines": all}))),
         false => Ok(text),
     }

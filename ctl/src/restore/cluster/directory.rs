@@ -1,7 +1,7 @@
 //! The data directory of a restore: it is locked and marked first, and cleaned up after a failure.
 
-use super::error::{CommandError, failed_at};
 use super::owner::DirectoryOwner;
+use crate::restore::{Error, failed_at};
 use holdfast_config::Config;
 use holdfast_node::bootstrap::keyring::{KeyringKey, open_keyring};
 use holdfast_storage::datadir::DataDir;
@@ -25,12 +25,14 @@ pub(super) struct NewDirectory {
     pub(super) owner: DirectoryOwner,
 }
 
-/// Checks what does not depend on the backup, whose verification takes long.
-pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
+/// Checks what does not depend on the backup.
+fn check_target(config: &Config) -> Result<(), Error> {
     if DataDir::has_member(&config.data_dir) {
-        return Err(CommandError::HasMemberData {
-            path: config.data_dir.clone(),
-        });
+        let path = config.data_dir.display();
+        return Err(format!(
+            "{path} has a member's data: restore into another directory, or move it away"
+        )
+        .into());
     }
     config.check_founding_member()?;
     Ok(())
@@ -40,8 +42,9 @@ pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
 /// added is removed. If the process is killed, no member starts in the directory.
 pub(super) fn in_new_directory(
     config: &Config,
-    fill: impl FnOnce(&NewDirectory) -> Result<String, CommandError>,
-) -> Result<String, CommandError> {
+    fill: impl FnOnce(&NewDirectory) -> Result<String, Error>,
+) -> Result<String, Error> {
+    check_target(config)?;
     let (root, owner) = (&config.data_dir, DirectoryOwner::of(&config.data_dir));
     // The key is read on this thread, because the directory's owner may be unable to read it.
     let key = KeyringKey::obtain(config)?;
@@ -83,7 +86,7 @@ fn open(
     config: &Config,
     key: Option<KeyringKey>,
     owner: DirectoryOwner,
-) -> Result<NewDirectory, CommandError> {
+) -> Result<NewDirectory, Error> {
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     // A member or another restore may have filled the directory before it was locked.
     check_target(config)?;
@@ -91,9 +94,7 @@ fn open(
     let disk = RealDisk::open(log_dir).map_err(|error| failed_at(log_dir, error))?;
     // Unlike `check_log`, this needs no key. So an old log is named as such, whatever its key was.
     if RaftLog::end_of(&disk)?.index > 0 {
-        return Err(CommandError::OldLog {
-            path: log_dir.to_owned(),
-        });
+        return Err(old_log(log_dir));
     }
     data_dir.set_restoring(true)?;
     // The downloads of a restore that was killed. Other files there may be the operator's backups.
@@ -114,7 +115,7 @@ fn open(
 
 /// Rejects a folder that contains an old raft log: its entries belong to another cluster and would
 /// be applied to the restored store. An empty log of a failed start is allowed.
-fn check_log(folder: &Path, keyring: Option<Arc<Keyring>>) -> Result<(), CommandError> {
+fn check_log(folder: &Path, keyring: Option<Arc<Keyring>>) -> Result<(), Error> {
     if entries(folder).is_some_and(|entries| entries.is_empty()) {
         return Ok(());
     }
@@ -125,11 +126,14 @@ fn check_log(folder: &Path, keyring: Option<Arc<Keyring>>) -> Result<(), Command
     };
     let (log, _) = RaftLog::open(disk, options)?;
     if log.last_index() > 0 || log.hard_state().term > 0 {
-        return Err(CommandError::OldLog {
-            path: folder.to_owned(),
-        });
+        return Err(old_log(folder));
     }
     Ok(())
+}
+
+fn old_log(folder: &Path) -> Error {
+    let folder = folder.display();
+    format!("{folder} has the raft log of another member: remove it, or move it away").into()
 }
 
 /// The folders that a restore writes to, as they were before it.

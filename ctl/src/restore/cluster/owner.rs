@@ -1,6 +1,6 @@
 //! Chooses the system user as whom a restore writes its files.
 
-use super::error::{CommandError, failed_at};
+use crate::restore::{Error, failed_at};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::fs::DirBuilder;
@@ -25,8 +25,8 @@ impl DirectoryOwner {
     pub(super) fn run<T: Send>(
         self,
         folder: &Path,
-        work: impl FnOnce() -> Result<T, CommandError> + Send,
-    ) -> Result<T, CommandError> {
+        work: impl FnOnce() -> Result<T, Error> + Send,
+    ) -> Result<T, Error> {
         let run = || {
             if let Some((user, group)) = self.0 {
                 set_thread_groups(&[])
@@ -45,17 +45,18 @@ impl DirectoryOwner {
 
     /// Refuses a folder that root would write to, if another user can point its path elsewhere. Root
     /// would then overwrite and remove files of that user's choice.
-    pub(super) fn check_path(self, folder: &Path) -> Result<(), CommandError> {
+    pub(super) fn check_path(self, folder: &Path) -> Result<(), Error> {
         if self.0.is_some() || !geteuid().is_root() {
             return Ok(());
         }
         let whole = std::path::absolute(folder).map_err(|error| failed_at(folder, error))?;
         let check = || match foreign_part(&whole) {
             None => Ok(()),
-            Some(part) => Err(CommandError::ForeignPath {
-                path: folder.to_owned(),
-                part,
-            }),
+            Some(part) => Err(Error::from(format!(
+                "root does not restore into {}, because {} belongs to another user: create the directory and give it to the server's user, or run this as that user",
+                folder.display(),
+                part.display()
+            ))),
         };
         check()?;
         // In a directory like /tmp, another user could still create it. Its opening reports errors.

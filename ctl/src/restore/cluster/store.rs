@@ -1,19 +1,14 @@
 //! Fills the data directory of a new member from backups.
 
 use super::directory::NewDirectory;
-use super::error::{CommandError, failed_at};
+use crate::restore::{Error, failed_at, found::Found};
 use bytes::Bytes;
-use holdfast_backup::file::LOST_REVOCATIONS_WARNING;
-use holdfast_backup::file::{BackupError, Contents};
+use holdfast_backup::file::BackupError;
 use holdfast_config::{Config, Profile};
-use holdfast_node::bootstrap;
-use holdfast_node::bootstrap::RESTORED_POSITION;
-use holdfast_state::{TenantRecord, issuers_without_uid, registry_record_tenant};
+use holdfast_node::bootstrap::{self, RESTORED_POSITION};
 use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_storage::level::{LevelError, OLDEST_LEVEL};
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, Row, TenantId, crc32c};
-use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{self, SyncSender};
@@ -23,48 +18,13 @@ const BATCH_BYTES: usize = 1 << 20;
 const QUEUED_BATCHES: usize = 16;
 
 /// The contents of the new cluster, apart from the rows.
-pub(super) struct RestoredCluster {
-    /// In the order of their numbers. The first is `default`.
-    pub(super) tenants: Vec<(TenantId, Contents)>,
-    /// The state records with their names, limits, CAs and migrations. `default` alone needs none.
-    pub(super) registry: Vec<(Bytes, Bytes)>,
+pub(super) struct RestoredCluster<'a> {
+    /// Its tenants. The first is `default`.
+    pub(super) found: &'a Found,
+    /// All state records.
+    pub(super) records: Vec<(Bytes, Bytes)>,
     /// Distinguishes restores of the same contents.
     pub(super) id: u64,
-}
-
-impl RestoredCluster {
-    /// The format level of the backup, which the new cluster keeps.
-    fn level(&self) -> u32 {
-        let levels = self
-            .tenants
-            .iter()
-            .map(|(_, contents)| contents.origin.level);
-        levels.fold(OLDEST_LEVEL, u32::max)
-    }
-
-    /// Refuses tenants with which the new cluster would not start.
-    fn check_issuers(&self) -> Result<(), CommandError> {
-        let records = self.registry.iter().filter_map(|(key, value)| {
-            Some((
-                registry_record_tenant(key)?,
-                TenantRecord::from_bytes(value.clone())?,
-            ))
-        });
-        let records = HashMap::<TenantId, TenantRecord>::from_iter(records);
-        let old = self.tenants.iter().flat_map(|(id, contents)| {
-            let name = records.get(id).map_or("default", |record| &record.name);
-            issuers_without_uid(name, &contents.records.auth)
-        });
-        Ok(LevelError::check_issuers(old)?)
-    }
-
-    /// All state records.
-    fn records(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let all = self.tenants.iter();
-        let all = all.flat_map(|(id, contents)| contents.records.encode(*id));
-        all.chain(self.registry.iter().cloned())
-            .chain([holdfast_state::level_record(self.level())])
-    }
 }
 
 /// Takes the rows of the new cluster, in the order of tenants and revisions.
@@ -93,8 +53,9 @@ impl RowSender {
 pub(super) fn restore(
     config: &Config,
     directory: &NewDirectory,
-    read: impl FnOnce(&mut RowSender) -> Result<RestoredCluster, CommandError> + Send,
-) -> Result<String, CommandError> {
+    restored: &RestoredCluster<'_>,
+    read: impl FnOnce(&mut RowSender) -> Result<(), Error> + Send,
+) -> Result<String, Error> {
     let data_dir = &directory.data_dir;
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
     let read = move || {
@@ -103,10 +64,10 @@ pub(super) fn restore(
             batch: Vec::new(),
             bytes: 0,
         };
-        let restored = read(&mut rows)?;
+        read(&mut rows)?;
         // If the receiver has failed, nobody reads this result.
         let _ = rows.batches.send(rows.batch);
-        Ok::<_, CommandError>(restored)
+        Ok::<_, Error>(())
     };
     std::thread::scope(|scope| {
         let reading = std::thread::Builder::new().spawn_scoped(scope, read);
@@ -118,12 +79,11 @@ pub(super) fn restore(
                 RESTORED_POSITION,
             )?;
             builder.add(received.into_iter().flatten())?;
-            let restored = reading
+            reading
                 .join()
                 .unwrap_or_else(|panic| resume_unwind(panic))?;
-            restored.check_issuers()?;
             builder.finish()?;
-            bootstrap_member(config, directory, &restored)
+            bootstrap_member(config, directory, restored)
         })
     })
 }
@@ -139,10 +99,11 @@ fn store_options(directory: &NewDirectory) -> StoreOptions {
 fn bootstrap_member(
     config: &Config,
     directory: &NewDirectory,
-    restored: &RestoredCluster,
-) -> Result<String, CommandError> {
+    restored: &RestoredCluster<'_>,
+) -> Result<String, Error> {
     let data_dir = &directory.data_dir;
-    let (_, contents) = restored.tenants.first().ok_or(CommandError::Usage)?;
+    let RestoredCluster { found, records, id } = restored;
+    let contents = &found.tenants.first().ok_or("there is no tenant")?.contents;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
@@ -151,25 +112,26 @@ fn bootstrap_member(
         config.initial_cluster_token,
         contents.origin.cluster_id,
         contents.keys,
-        checksum(restored),
+        checksum(records),
         config.profile == Profile::Strict,
-        restored.id
+        id
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
     let (store, opened) = Store::open(&data_dir.store_dir(), store_options(directory))?;
     holdfast_state::reset_to_new_cluster(&store, opened.applied, &founding)?;
     // These come last, because the previous step removes alarms.
-    let records = restored
-        .records()
+    let records = records
+        .iter()
+        .cloned()
         .map(|(key, value)| Change::PutMeta(key, value));
     store.stage(opened.applied, records.collect());
     store.persist()?;
     store.checkpoint()?;
-    data_dir.raise_level(restored.level())?;
+    data_dir.raise_level(found.level())?;
     // Write the identity last: without it, the next start reports an incomplete data directory.
     data_dir.write_identity(&identity)?;
 
-    let what = match restored.tenants.len() {
+    let what = match found.tenants.len() {
         1 => format!("revision {}", contents.records.revision),
         count => format!("{count} tenants"),
     };
@@ -182,8 +144,6 @@ fn bootstrap_member(
         "Restored {what} into {}.\n\
          It is for member {} ({:x}) of the new cluster {:x} of {}, with profile {}.\n\
          The directory is {encryption}.\n\
-         It has format level {}.\n\
-         {LOST_REVOCATIONS_WARNING}\n\
          Start each member with the settings that it was restored with.\n",
         config.data_dir.display(),
         config.name,
@@ -191,13 +151,12 @@ fn bootstrap_member(
         identity.cluster_id,
         names.join(", "),
         identity.profile.as_str(),
-        super::level_text(restored.level()),
     ))
 }
 
 /// A checksum of the state records: revisions, leases, users and so on. The file's own hash cannot
 /// be used, because it differs even between members with the same state.
-fn checksum(restored: &RestoredCluster) -> u32 {
-    let all = restored.records();
-    all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, &key), &value))
+fn checksum(records: &[(Bytes, Bytes)]) -> u32 {
+    let all = records.iter();
+    all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, key), value))
 }

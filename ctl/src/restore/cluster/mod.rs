@@ -1,0 +1,264 @@
+//! `restore cluster`: creates the data directory of one member of a new cluster.
+
+mod directory;
+mod owner;
+mod store;
+mod time;
+
+use std::{collections::HashMap, env, path::Path, sync::Arc};
+
+use bytes::Bytes;
+use holdfast_backup::file::{Backup, BackupError, BumpError, Origin, with_progress, write_rows};
+use holdfast_config::Config;
+use holdfast_state::{
+    REVISION_STEP, Registry, ResetTenant, TenantRecord, TenantRecords, Timeline, raised_revision,
+    registry_record_tenant, renumbered_key,
+};
+use holdfast_storage::TenantId;
+
+use super::{
+    DRY_RUN_MESSAGE, Error, downloads,
+    downloads::Downloads,
+    failure,
+    found::{Found, Selection, Tenant},
+    member, on_thread, print,
+    source::Source,
+    summary,
+};
+use crate::{
+    Failure,
+    cli::{RestoreClusterArgs, as_settings},
+};
+use store::RowSender;
+use time::RestoreTime;
+
+const DEFAULT: &str = "default";
+const REPEATED_REVISIONS_WARNING: &str = "Warning: later revisions will be assigned again, so watchers can miss changes. Restart all clients, or restore with --bump-revision=1000000000 --mark-compacted.\n";
+const SECOND_RESTORE_ADVICE: &str = "To restore the cluster from this backup a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
+
+/// One run of the command.
+struct MemberRestore {
+    config: Box<Config>,
+    source: Source,
+    selection: Selection,
+    /// `--bump-revision`, or 0.
+    bump: i64,
+}
+
+pub(crate) async fn cluster(args: &RestoreClusterArgs) -> Result<(), Failure> {
+    let restore = MemberRestore::new(args).map_err(failure)?;
+    if args.dry_run.is_set {
+        let downloads = Downloads::new_in(&env::temp_dir());
+        let directory = downloads.directory();
+        return on_thread(move || restore.read(&directory).map(|_| print(DRY_RUN_MESSAGE))).await;
+    }
+    // Scripts for etcd give no time, and expect the revisions of the snapshot.
+    let program = env::args_os().next().unwrap_or_default();
+    let is_etcd = ["etcdutl", "etcdctl"]
+        .iter()
+        .any(|name| Path::new(&program).ends_with(name));
+    let time = match args.restore_time.as_deref() {
+        None if is_etcd => None,
+        given => RestoreTime::choose(given, &restore.config, &restore.source.location)
+            .map_err(failure)?,
+    };
+    on_thread(move || restore.run(time.as_ref())).await
+}
+
+impl MemberRestore {
+    fn new(args: &RestoreClusterArgs) -> Result<MemberRestore, Error> {
+        BumpError::check(args.bump_revision, args.mark_compacted, 0)?;
+        let flags = &args.selection.source;
+        let settings = [
+            as_settings(&args.member),
+            as_settings(&flags.archive.settings),
+        ];
+        let config = member::load_for_restore(settings.concat())?;
+        let mut selection = Selection::of_flags(&args.selection);
+        let is_only_default = selection.only == [DEFAULT];
+        selection.needs_settings = !is_only_default;
+        if !selection.only.is_empty() {
+            selection.only.push(DEFAULT.to_owned());
+        }
+        // The snapshot of a single tenant needs no key, and is refused with one.
+        let needs_member = !is_only_default || flags.file.is_none();
+        Ok(MemberRestore {
+            source: Source::new(flags, Some(&*config).filter(|_| needs_member))?,
+            bump: args.bump_revision,
+            config,
+            selection,
+        })
+    }
+
+    /// Reads the tenants of the new cluster, and prints the summary.
+    fn read(&self, directory: &Path) -> Result<Found, Error> {
+        let mut found = self.source.read(&self.selection, directory)?;
+        // An importing `default` keeps its users, and must not prevent the restore of other tenants.
+        let has_others = found.tenants.len() > 1;
+        found.require(|it| {
+            let is_restorable = !it.lacks_keys || (it.id == TenantId::DEFAULT && has_others);
+            if is_restorable {
+                Ok(())
+            } else {
+                it.check_has_keys()
+            }
+        });
+        let mut found = found.complete()?;
+        found.check_issuers()?;
+        check_distinct_cas(&found.tenants)?;
+        match found.tenants.first() {
+            None => return Err("--exclude leaves no tenant".into()),
+            Some(first) if first.id == TenantId::DEFAULT => {}
+            Some(first) => found
+                .tenants
+                .insert(0, empty_default(first.contents.origin, directory)?),
+        }
+        found
+            .tenants
+            .iter_mut()
+            .for_each(Tenant::suspend_if_in_doubt);
+        print(found.summary());
+        Ok(found)
+    }
+
+    fn run(&self, time: Option<&RestoreTime>) -> Result<(), Error> {
+        let mut text = directory::in_new_directory(&self.config, |directory| {
+            let mut found = self.read(&directory.data_dir.snap_dir())?;
+            time.map_or(Ok(()), |time| time.check_after(&found))?;
+            let revisions = self.raise_revisions(&mut found.tenants, time)?;
+            let cluster = store::RestoredCluster {
+                found: &found,
+                records: records(&found),
+                id: time.map_or(0, |time| time.unix_ms),
+            };
+            let read = |rows: &mut RowSender| self.read_rows(&found, rows);
+            Ok(store::restore(&self.config, directory, &cluster, read)? + &revisions)
+        })?;
+        text += &summary::later_changes();
+        text += match time {
+            Some(time) => time.finish(),
+            None if self.bump == 0 => REPEATED_REVISIONS_WARNING,
+            None => SECOND_RESTORE_ADVICE,
+        };
+        print(text);
+        Ok(())
+    }
+
+    /// Returns a line for each tenant whose revision it has raised.
+    fn raise_revisions(
+        &self,
+        tenants: &mut [Tenant],
+        time: Option<&RestoreTime>,
+    ) -> Result<String, Error> {
+        let mut text = String::new();
+        for tenant in tenants.iter_mut().filter(|it| !it.is_importing()) {
+            let last = tenant.contents.records.revision;
+            BumpError::check(self.bump, self.bump > 0, last)?;
+            let revision = match time.map(|time| raised_revision(last, time.unix_ms)) {
+                // A usual bump would only get ahead of the clock, and so of the next restore.
+                Some(raised) if self.bump <= REVISION_STEP => raised,
+                Some(raised) => raised.max(last + self.bump),
+                None if self.bump == 0 => continue,
+                None => last + self.bump,
+            };
+            BumpError::check(revision - last, true, last)?;
+            tenant.contents.continue_at(revision);
+            text += &format!(
+                "Tenant {} continues at revision {revision}.\n",
+                tenant.record.name
+            );
+        }
+        Ok(text)
+    }
+
+    /// Reads the rows again, in the order of the tenants.
+    fn read_rows(&self, found: &Found, rows: &mut RowSender) -> Result<(), Error> {
+        let mut encrypted = Vec::new();
+        for tenant in &found.tenants {
+            match &tenant.file {
+                Some(file) => with_progress("restoring", |progress| {
+                    file.read_rows(progress, |row| rows.add(tenant.id, row))
+                })?,
+                None => encrypted.push(tenant.id),
+            }
+        }
+        if let (Some(snapshot), Some(keys), false) =
+            (&found.snapshot, &self.source.keys, encrypted.is_empty())
+        {
+            let platform = snapshot.platform()?.ok_or("the snapshot has changed")?;
+            with_progress("restoring", |progress| {
+                platform.read_rows(keys, &encrypted, progress, &mut |id, row| rows.add(id, row))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// A CA that a removed tenant had last may belong to another one at the end of the timeline.
+fn check_distinct_cas(tenants: &[Tenant]) -> Result<(), String> {
+    let mut owners = HashMap::new();
+    for TenantRecord {
+        name, client_cas, ..
+    } in tenants.iter().map(|it| &it.record)
+    {
+        for ca in client_cas {
+            if let Some(other) = owners
+                .insert(ca.key_sha256, name)
+                .filter(|other| *other != name)
+            {
+                return Err(format!(
+                    "the tenants {other} and {name} have the same CA: --exclude one of them"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The tenant `default` of a cluster that is restored without it.
+fn empty_default(origin: Origin, directory: &Path) -> Result<Tenant, Error> {
+    let id = TenantId::DEFAULT;
+    let records = TenantRecords::decode(&ResetTenant::at(1)?.records(id), id)?;
+    downloads::create(directory)?;
+    let (file, _) = Backup::in_temporary_file(directory, |file| {
+        write_rows(records, origin, file, |_| Ok(())).map_err(BackupError::Io)
+    })?;
+    let record = Registry::default()
+        .get(id)
+        .map(|it| TenantRecord::clone(it));
+    let mut tenant = Tenant::new(id, record.unwrap_or_default(), file.contents.clone());
+    tenant.file = Some(Arc::new(file));
+    tenant.doubts.push(
+        "default has no keys, no revocations, and only the user root, without a password"
+            .to_owned(),
+    );
+    Ok(tenant)
+}
+
+/// All state records of the new cluster.
+fn records(found: &Found) -> Vec<(Bytes, Bytes)> {
+    let mut records = vec![holdfast_state::level_record(found.level())];
+    if let Some(timeline) = &found.timeline {
+        let parent = u128::from_str_radix(&timeline.id, 16).unwrap_or(0);
+        records.push(Timeline { id: 0, parent }.record());
+    }
+    if let Some(mut registry) = found.registry.clone() {
+        for tenant in found.tenants.iter().filter(|it| it.id != TenantId::DEFAULT) {
+            registry.replace_record(tenant.id, tenant.record.clone());
+        }
+        registry.prepare_restore();
+        records.extend(registry.to_records());
+        let is_restored = |id| found.tenants.binary_search_by_key(&id, |it| it.id).is_ok();
+        records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
+    }
+    for tenant in &found.tenants {
+        records.extend(tenant.contents.records.encode(tenant.id));
+        records.extend(
+            tenant
+                .other_records
+                .iter()
+                .filter_map(|(key, value)| Some((renumbered_key(key, tenant.id)?, value.clone()))),
+        );
+    }
+    records
+}

@@ -1,0 +1,85 @@
+//! `backup export`: writes one tenant as a plain snapshot.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+use holdfast_backup::file::{Backup, append_hash, with_progress, write_rows};
+use holdfast_runtime::files::sync_parent;
+
+use super::{
+    downloads,
+    downloads::Downloads,
+    failed_at, failure,
+    found::{Selection, Tenant},
+    on_thread, print,
+    source::Source,
+};
+use crate::{Failure, cli::ExportArgs};
+
+pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
+    let (source, output) = (
+        Source::of_flags(&args.source).map_err(failure)?,
+        args.output.clone(),
+    );
+    if output.symlink_metadata().is_ok() {
+        return Err(failure(failed_at(&output, "it exists already")));
+    }
+    let selection = Selection {
+        only: Vec::from_iter(args.tenant.clone()),
+        ..Selection::default()
+    };
+    let downloads = Downloads::new_in(output.parent().unwrap_or(&output));
+    let directory = downloads.directory();
+    on_thread(move || {
+        downloads::create(&directory)?;
+        let (tenant, file) = source.read_one(&selection, &directory)?;
+        let part = directory.join("snapshot");
+        write(tenant, &file, &part)
+            .and_then(|()| publish(&part, &output))
+            .map_err(|error| failed_at(&output, error))?;
+        print(format!("Snapshot saved at {}", output.display()));
+        Ok(())
+    })
+    .await
+}
+
+/// Writes a new file, because the tenant may have later revocations than `rows`, which may also
+/// have other tenants.
+fn write(tenant: Tenant, rows: &Backup, path: &Path) -> io::Result<()> {
+    let mut options = File::options();
+    let file = options
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    with_progress("writing", |progress| {
+        write_rows(
+            tenant.contents.records,
+            tenant.contents.origin,
+            &file,
+            |add| {
+                let read = rows.read_rows(progress, |row| Ok::<_, super::Error>(add(row)?));
+                read.map_err(io::Error::other)
+            },
+        )
+    })?;
+    append_hash(&file)?;
+    file.sync_all()
+}
+
+/// Gives the complete file its name, and replaces no other file. Shares such as SMB have no hard
+/// links, so the name is first reserved by an empty file.
+fn publish(part: &Path, output: &Path) -> io::Result<()> {
+    File::create_new(output)?;
+    fs::rename(part, output).inspect_err(|_| drop(fs::remove_file(output)))?;
+    match sync_parent(output) {
+        // Writing to a directory does not need the permission to read it, but syncing does.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
+}

@@ -1,0 +1,161 @@
+//! The one reader of all commands: which backup the flags name, and how to read it.
+
+use std::{fmt, path::Path, path::PathBuf, sync::Arc};
+
+use holdfast_backup::{
+    continuous::{Archive, Target},
+    file::{Backup, HashCheck, encryption::KeySet},
+};
+use holdfast_config::Config;
+use holdfast_node::bootstrap::settings::unit_flag;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use super::{
+    Error, archive,
+    found::{Found, Selection, Tenant},
+    member, snapshot,
+};
+use crate::cli::{ArchiveArgs, SourceArgs, as_settings};
+
+/// A snapshot file, or a state in an archive.
+pub(super) struct Source {
+    pub(super) location: Location,
+    pub(super) keys: Option<KeySet>,
+}
+
+pub(super) enum Location {
+    File(PathBuf, HashCheck),
+    Archive {
+        url: String,
+        timeline: Option<String>,
+        target: Target,
+    },
+}
+
+impl Source {
+    /// Takes what the flags lack from the named settings, or from those of the systemd unit if
+    /// nothing is named. The process may begin again, to get the variables of those settings.
+    pub(super) fn of_flags(args: &SourceArgs) -> Result<Source, Error> {
+        let is_named = args.file.is_some() || args.archive.backup_url.is_some();
+        Source::new(args, settings_of(&args.archive, is_named)?.as_deref())
+    }
+
+    /// Takes what the flags lack from a member's settings.
+    pub(super) fn new(args: &SourceArgs, member: Option<&Config>) -> Result<Source, Error> {
+        let location = match &args.file {
+            Some(path) if args.skip_hash_check => Location::File(path.clone(), HashCheck::Skipped),
+            Some(path) => Location::File(path.clone(), HashCheck::Required),
+            None => Location::Archive {
+                url: url_of(&args.archive, member)?,
+                timeline: args.archive.timeline.clone(),
+                target: args
+                    .at
+                    .as_deref()
+                    .map_or(Ok(Target::Newest), parse_target)?,
+            },
+        };
+        let keys = keys_of(&args.archive, member)?;
+        Ok(Source { location, keys })
+    }
+
+    /// Reads and verifies the selected tenants. Temporary files go to `directory`.
+    pub(super) fn read(&self, selection: &Selection, directory: &Path) -> Result<Found, Error> {
+        let mut found = match &self.location {
+            Location::File(path, check) => {
+                snapshot::read(path, *check, self.keys.as_ref(), selection)
+                    .map_err(|error| super::failed_at(path, error))?
+            }
+            Location::Archive {
+                url,
+                timeline,
+                target,
+            } => {
+                super::downloads::create(directory)?;
+                let archive = Archive::open(url, self.keys.clone())?.with_retries();
+                archive::read(
+                    archive,
+                    (timeline.as_deref(), *target),
+                    selection,
+                    directory,
+                )?
+            }
+        };
+        found.tenants.sort_by_key(|tenant| tenant.id);
+        Ok(found)
+    }
+
+    /// Reads a single tenant, and prints the summary. Returns it with the file of its rows.
+    pub(super) fn read_one(
+        &self,
+        selection: &Selection,
+        directory: &Path,
+    ) -> Result<(Tenant, Arc<Backup>), Error> {
+        let mut found = self.read(selection, directory)?.complete()?;
+        let [only] = &found.tenants[..] else {
+            return Err("the backup has several tenants: name one with --tenant".into());
+        };
+        only.check_has_keys()
+            .map_err(|reason| format!("tenant {}: {reason}", only.record.name))?;
+        super::print(found.summary());
+        snapshot::separate(&mut found, self.keys.as_ref(), directory)?;
+        let tenant = found
+            .tenants
+            .pop()
+            .and_then(|mut it| it.file.take().map(|file| (it, file)));
+        Ok(tenant.ok_or("the tenant has no file")?)
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.location {
+            Location::File(path, _) => write!(f, "{}", path.display()),
+            Location::Archive { .. } => f.write_str("The backup"),
+        }
+    }
+}
+
+/// The archive that the flags name, as for [`Source::of_flags`].
+pub(super) fn open_archive(args: &ArchiveArgs) -> Result<Archive, Error> {
+    let member = settings_of(args, args.backup_url.is_some())?;
+    let member = member.as_deref();
+    Ok(Archive::open(
+        &url_of(args, member)?,
+        keys_of(args, member)?,
+    )?)
+}
+
+fn settings_of(args: &ArchiveArgs, is_named: bool) -> Result<Option<Box<Config>>, Error> {
+    let mut files = as_settings(&args.settings);
+    if files.is_empty() && !is_named {
+        files.extend(unit_flag());
+    }
+    (!files.is_empty()).then(|| member::load(files)).transpose()
+}
+
+fn url_of(args: &ArchiveArgs, member: Option<&Config>) -> Result<String, Error> {
+    let of_member = || Some(member?.backup.as_ref()?.url.clone());
+    let url = args.backup_url.clone().or_else(of_member);
+    Ok(url.ok_or(
+        "name the backup: give a snapshot file, --backup-url, or a member's settings as --env-file",
+    )?)
+}
+
+fn keys_of(args: &ArchiveArgs, member: Option<&Config>) -> Result<Option<KeySet>, Error> {
+    let given = KeySet::of_flags(args.backup_key.as_deref(), args.backup_key_file.as_deref())?;
+    match (given, member) {
+        (None, Some(member)) => Ok(KeySet::new(&member.backup_keys, None)?),
+        (given, _) => Ok(given),
+    }
+}
+
+fn parse_target(text: &str) -> Result<Target, &'static str> {
+    if let Ok(revision @ 1..) = text.parse() {
+        return Ok(Target::Revision(revision));
+    }
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok();
+    let second = time.and_then(|time| time.unix_timestamp().try_into().ok());
+    second
+        .map(Target::Second)
+        .ok_or("--at needs a time such as 2026-01-31T23:59:59Z, or a revision")
+}
