@@ -16,6 +16,8 @@ const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
 
 /// From this level on, the command that forces the abort of a move has a time.
 pub const TIMED_FORCED_ABORT_LEVEL: u32 = 3;
+/// From this level on, a leader claims the timeline of backups through the log.
+pub const TIMELINE_CLAIMS_LEVEL: u32 = 3;
 
 /// An error names at most this many issuers.
 const NAMED_ISSUERS_MAX: usize = 20;

@@ -8,7 +8,8 @@ use std::{collections::HashMap, path::Path, sync::Arc};
 use holdfast_auth::AuthChange;
 use holdfast_backup::{
     continuous::{
-        Archive, ArchiveError, LastReadable, Recovered, Recovery, Target, time_text, unix_ms,
+        Archive, ArchiveError, Downloaded, LastReadable, Recovered, Recovery, Target, time_text,
+        unix_ms,
     },
     file::ProgressBar,
 };
@@ -40,23 +41,28 @@ pub(super) fn read(
         }),
         ..Found::default()
     };
-    let records = runtime.block_on(select(&recovery, target, selection, &mut found))?;
+    let mut records = runtime.block_on(select(&recovery, target, selection, &mut found))?;
     if matches!(target, Target::Revision(_)) && records.len() + found.failures.len() != 1 {
         return Err("a revision as --at needs a single --tenant".into());
     }
+    records.sort_by_key(|(id, _)| *id);
+    let uids = Vec::from_iter(records.iter().map(|(_, record)| record.uid));
     let progress = recovery.archive.downloaded.clone();
-    progress.begin(
-        records
-            .iter()
-            .map(|(_, it)| recovery.newest_bytes(it.uid))
-            .sum(),
-    );
+    progress.begin(recovery.download_bytes(&uids, target));
     let _bar = ProgressBar::show("downloading", progress);
-    let results = in_parallel(records, |(id, record)| {
-        let name = record.name.clone();
-        let tenant = runtime.block_on(read_tenant(&recovery, target, id, record));
-        tenant.map_err(|error| (name, error.to_string()))
-    });
+    let mut results = Vec::new();
+    for batch in recovery.batches(&uids, target) {
+        let downloaded = runtime.block_on(recovery.download(&batch, target))?;
+        results.extend(in_parallel(
+            records.drain(..batch.len()).collect(),
+            |(id, record)| {
+                let name = record.name.clone();
+                let tenant =
+                    runtime.block_on(read_tenant(&recovery, (&downloaded, target), id, record));
+                tenant.map_err(|error| (name, error.to_string()))
+            },
+        ));
+    }
     for result in results {
         match result {
             Ok(tenant) => found.tenants.push(tenant),
@@ -177,11 +183,11 @@ fn find(recovery: &Recovery, registry: Option<&Registry>, name: &str) -> Result<
 
 async fn read_tenant(
     recovery: &Recovery,
-    target: Target,
+    (downloaded, target): (&Downloaded, Target),
     id: TenantId,
     record: TenantRecord,
 ) -> Result<Tenant, ArchiveError> {
-    let recovered = recovery.recover(record.uid, target).await?;
+    let recovered = recovery.recover(record.uid, downloaded)?;
     let (time_text, since_ms) = (describe_time(&recovered), recovered.records_time_ms);
     let mut tenant = Tenant {
         time_text,
@@ -194,7 +200,7 @@ async fn read_tenant(
     tenant.file = Some(Arc::new(recovered.backup));
     if target != Target::Newest {
         let last = recovery
-            .last_revocations(tenant.record.uid, since_ms)
+            .last_revocations(tenant.record.uid, since_ms, downloaded)
             .await?;
         let auth = &mut tenant.contents.records.auth;
         let add = |revocation| {

@@ -57,13 +57,23 @@ async fn describe(
             all.push(json!({"id": id, "parent": parent, "cluster_id": cluster, "time": time, "chains": chains}));
         }
     }
+    let old = archive.old_backups_until().await?.map(|until| {
+        let until = Some(format!(" until {}", time_text(until))).filter(|_| until > 0);
+        format!(
+            "There are backups of Holdfast 0.2.0{}, which only that release reads.",
+            until.unwrap_or_default()
+        )
+    });
     match is_json {
         _ if !failures.is_empty() => {
             Err(format!("the backups are incomplete:\n{text}{}", failures.join("\n")).into())
         }
-        _ if all.is_empty() => Err("--backup-url has no backups, or none of --tenant".into()),
+        _ if all.is_empty() => Err(old
+            .filter(|_| timelines.is_empty())
+            .unwrap_or("--backup-url has no backups, or none of --tenant".to_owned())
+            .into()),
         true => Ok(format!("{}\n", json!({"timelines": all}))),
-        false => Ok(text),
+        false => Ok(text + &old.unwrap_or_default()),
     }
 }
 

@@ -57,6 +57,10 @@ impl Member for ThisMember {
         })
     }
 
+    fn term_at(&self, index: u64) -> Option<u64> {
+        self.node.raft.group.term_at(index)
+    }
+
     fn time_ms(&self) -> u64 {
         SystemTime::UNIX_EPOCH
             .elapsed()

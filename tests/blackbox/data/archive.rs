@@ -85,7 +85,7 @@ pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
 /// The directory of the only timeline.
 pub(super) fn timeline(folder: &Path) -> PathBuf {
     folder
-        .join("backups")
+        .join("backups/format-3")
         .read_dir()
         .unwrap()
         .next()
@@ -94,14 +94,14 @@ pub(super) fn timeline(folder: &Path) -> PathBuf {
         .path()
 }
 
-/// The files with the data of the tenant with this UID, in the only timeline.
+/// The full backups and large increments of the tenant with this UID, in the only timeline.
 pub(super) fn tenant_files(folder: &Path, uid: &str) -> Vec<PathBuf> {
-    files(&timeline(folder).join(uid))
+    files(&timeline(folder).join("files").join(uid))
 }
 
-/// The files with the list of tenants, in the only timeline.
+/// The full backups of the list of tenants, in the only timeline.
 pub(super) fn tenant_list_files(folder: &Path) -> Vec<PathBuf> {
-    files(&timeline(folder).join("tenants"))
+    files(&timeline(folder).join("files/tenants"))
 }
 
 /// Writes a key in each tenant, and returns the keys of all.
@@ -191,7 +191,7 @@ async fn compactions_and_restarts_leave_no_gap() {
     }
     server.terminate();
     // The unchanged role was uploaded only once.
-    let objects = tenant_files(folder, chains[0]["uid"].as_str().unwrap());
+    let objects = files(&timeline(folder));
     let has_role =
         |path: &&PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(&long_key);
     assert_eq!(objects.iter().filter(has_role).count(), 1);
@@ -205,6 +205,7 @@ async fn compactions_and_restarts_leave_no_gap() {
 
     // A missing object fails `verify` and `restore`, unless its tenant is excluded.
     outcome(&mut backup("backup verify")).unwrap();
+    let objects = tenant_files(folder, chains[0]["uid"].as_str().unwrap());
     fs::remove_file(&objects[0]).unwrap();
     let missing = format!(
         "{}: it is missing",
@@ -313,7 +314,7 @@ async fn a_cluster_that_is_founded_again_or_forced_has_another_timeline() {
     server.terminate();
     server.restart_with(options.flag("--force-new-cluster"));
     server.terminate();
-    assert_eq!(folder.join("backups").read_dir().unwrap().count(), 3);
+    assert_eq!(first.parent().unwrap().read_dir().unwrap().count(), 3);
 
     let restore = || ctl(folder, &format!("restore cluster {url}"));
     assert!(
@@ -373,6 +374,26 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
             "{flag}"
         );
     }
+}
+
+/// Shares such as SMB refuse hard links.
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn an_archive_needs_no_hard_links() {
+    holdfast_only!();
+    let share = holdfast_harness::fault_disk::FaultDisk::new();
+    let folder = share.data().with_file_name("share");
+    fs::create_dir_all(&folder).unwrap();
+    let (mut options, url) = backed_up(&folder, ServerOptions::new());
+    for (name, value) in share.environment() {
+        options = options.env(name, &value);
+    }
+    let mut server = Server::start_with(options.env("FAULT_DISK_NO_HARD_LINKS", "1"));
+    let keys = write_all(&server, "k").await;
+    server.terminate();
+    let mut restore = ctl(&folder, &format!("restore cluster {url}"));
+    let restored = restored_platform(&folder, &mut restore).unwrap();
+    assert_eq!(read_all(&restored).await, keys);
 }
 
 #[tokio::test]

@@ -72,9 +72,13 @@ impl Store {
             options = options.env(name, value);
         }
         options = self.flags.split(' ').fold(options, ServerOptions::flag);
-        server.restart_with(options.flag("--backup-interval=100ms"));
+        let options = options
+            .flag("--backup-interval=100ms")
+            .flag("--backup-full-interval=2s")
+            .flag("--backup-retention-age=2s");
+        server.restart_with(options);
         let raw = server.raw().await;
-        eventually(3 * PATIENCE, "an old manifest is deleted", async || {
+        eventually(3 * PATIENCE, "an expired object is deleted", async || {
             raw.put(put("small", "")).await.unwrap();
             has_deleted().then_some(())
         })

@@ -15,7 +15,7 @@ use serde_json::Value;
 use std::{fs, path::PathBuf};
 
 /// Creates tenants, and returns a second that the archive has of all. The clean stop uploads
-/// everything, so that later changes go to new files.
+/// everything.
 async fn create_early(
     site: &Site,
     server: &mut TlsServer<'_>,
@@ -114,6 +114,7 @@ async fn a_tenant_that_is_deleted_or_damaged_at_the_end_arrives_suspended() {
     let listed: Value = serde_json::from_str(&listed.unwrap()).unwrap();
     let uid = listed["timelines"][0]["chains"][0]["uid"].as_str().unwrap();
     let intact = tenant_files(&site.path(""), uid);
+    site.rotate_backup_key();
     server.server.restart();
     run(&site, &server, "damaged", "put k later");
     run(&site, &server, "default", "tenant delete deleted --force");
@@ -152,6 +153,7 @@ async fn damaged_backups_of_default_and_of_the_tenant_list_block_no_other_tenant
     let ctl = |arguments: &str| offline(&site, &format!("{arguments} {flags}"));
     let second = create_early(&site, &mut server, &flags, &["early"]).await;
     let intact = tenant_list_files(&site.path(""));
+    site.rotate_backup_key();
     server.server.restart();
     create(&site, &server, "late");
     server.server.terminate();

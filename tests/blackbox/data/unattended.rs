@@ -77,11 +77,7 @@ async fn an_idle_cluster_is_verified_and_restored_without_its_old_objects() {
             .filter(|output| output.matches("Tenant ").count() == 3)
     };
     eventually(3 * PATIENCE, "all tenants have a backup", has_all).await;
-    let objects = || {
-        let all = files(&site.path("backups")).into_iter();
-        Vec::from_iter(all.filter(|file| !file.parent().unwrap().ends_with("manifest")))
-    };
-    let old = objects();
+    let old = files(&site.path("backups"));
     // A chain is a full backup with the later changes. Once two new chains exist beside an old
     // object's chain, the first of the two is complete.
     let is_renewed = |file: &PathBuf| {
@@ -97,7 +93,11 @@ async fn an_idle_cluster_is_verified_and_restored_without_its_old_objects() {
             .count()
             >= 2
     };
-    let are_renewed = async || old.iter().all(is_renewed).then_some(());
+    let is_full_backup = |file: &&PathBuf| file.iter().any(|part| part == "files");
+    let are_renewed = async || {
+        let mut full_backups = old.iter().filter(is_full_backup);
+        full_backups.all(is_renewed).then_some(())
+    };
     eventually(3 * PATIENCE, "all chains are renewed", are_renewed).await;
     eventually(3 * PATIENCE, "the backup is verified", async || {
         let age = cluster

@@ -37,19 +37,26 @@ impl Archive {
 
     /// The ids of the timelines, in any order.
     pub(super) fn timelines(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.0.path("backups")).unwrap();
+        let entries = fs::read_dir(self.0.path("backups/format-3")).unwrap();
         let all = entries.map(|entry| entry.unwrap());
-        all.filter(|entry| entry.path().join("manifest").is_dir())
+        all.filter(|entry| entry.path().join("stream").is_dir())
             .map(|entry| entry.file_name().into_string().unwrap())
             .collect()
     }
 
-    /// Damages the data of the tenant with this UID, except for the files in `kept`.
+    /// Makes the only member begin new full backups, which later changes need.
+    pub(super) fn renew(&self, side: &mut Side) {
+        side.cluster.kill(0);
+        self.0.rotate_backup_key();
+        side.cluster.restart(0);
+    }
+
+    /// Damages the full backups of the tenant with this UID, except for the files in `kept`.
     pub(super) fn damage_tenant(&self, uid: &str, kept: &Files) {
         self.damage_directory(uid, kept);
     }
 
-    /// Damages the list of tenants, except for the files in `kept`.
+    /// Damages the full backups of the list of tenants, except for the files in `kept`.
     pub(super) fn damage_tenant_list(&self, kept: &Files) {
         self.damage_directory("tenants", kept);
     }
@@ -95,7 +102,6 @@ impl Archive {
         let started_at = Instant::now();
         let admin = side.admin();
         eventually(3 * PATIENCE, "the backup is up to date", async || {
-            // An idle cluster writes few manifests.
             admin.put(put("activity", "")).await.ok()?;
             // Verify a time halfway between the start of this wait and now. A fixed time could lie
             // before a tenant's first backup, and would then never be covered.

@@ -19,7 +19,7 @@ use holdfast_harness::{
     wire::{get, put, revision},
 };
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
-use std::{fs, future::ready, process::Command, time::SystemTime};
+use std::{future::ready, process::Command, time::SystemTime};
 
 const NOT_NEWEST: &str = "this is not known to be the newest state";
 
@@ -392,7 +392,11 @@ async fn an_earlier_second_arrives_suspended_with_the_last_readable_cas_and_revo
         archive.wait_current(&source).await;
         source.cluster.pause(0);
         states.push((ca, leaked, archive.files()));
-        source.cluster.resume(0);
+        if states.len() == 1 {
+            archive.renew(&mut source);
+        } else {
+            source.cluster.resume(0);
+        }
     }
     let [(ca, leaked, intact), (last_ca, last_leaked, _)] = &states[..] else {
         unreachable!()

@@ -38,6 +38,18 @@ impl Backups {
             .fold(options, ClusterOptions::flag)
     }
 
+    /// Waits until the release that all members run can restore the present second. The new
+    /// release must not take its own backups for the newest, if they are not.
+    pub(super) async fn wait_restorable(&self, release: Release) {
+        let date = outcome(Command::new("date").args(["-ud", "1 second", "+%FT%TZ"])).unwrap();
+        let verify = format!("backup verify {}", self.archive());
+        let is_covered = async || release.run(&format!("{verify} --at={date}")).ok();
+        eventually(3 * PATIENCE, "the archive has that second", is_covered).await;
+        if !release.is_this_build() {
+            assert_fails(New.run(&verify), "those of Holdfast 0.2.0");
+        }
+    }
+
     /// Saves a snapshot, and waits until the archive has the same state. Returns the commands that
     /// restore both.
     pub(super) async fn of(&self, cluster: &Cluster) -> [String; 2] {
@@ -52,6 +64,12 @@ impl Backups {
             format!("restore cluster {flags}"),
         ]
     }
+}
+
+/// Those of the commands from [`Backups::of`] that the old release can run. Release 0.2.0 has
+/// another format of the archive.
+pub(super) fn for_old_release(commands: &[String; 2]) -> &[String] {
+    &commands[..if Old.is_this_build() { 2 } else { 1 }]
 }
 
 /// Replaces the data of a cluster's only member, and leaves it stopped.
@@ -82,7 +100,7 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
     cluster.raw(0).put(put("key", "value")).await.unwrap();
     let keys = cluster.raw(0).range(everything()).await.unwrap().kvs;
     let before = backups.of(&cluster).await;
-    for command in &before {
+    for command in for_old_release(&before) {
         restore(Old, command, &mut restored).unwrap();
         New.roll_out(&mut restored, &[0]);
         assert!(!is_finalized(&restored, 0).await, "{command}");
@@ -96,8 +114,10 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
             .unwrap()
     };
     assert!(verified(&after[1]).contains(&needed) && !verified(&before[1]).contains(&needed));
-    for command in &after {
+    for command in for_old_release(&after) {
         assert_fails(restore(Old, command, &mut restored), &needed);
+    }
+    for command in &after {
         let output = restore(New, command, &mut restored).unwrap();
         assert!(output.contains(&needed), "{output}");
         Old.install(&mut restored);

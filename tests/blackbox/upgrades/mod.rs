@@ -19,7 +19,9 @@ mod under_load;
 use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, holdfastctl, outcome, server_binary,
+    eventually, outcome,
+    security::holdfastctl,
+    server_binary,
 };
 use holdfast_proto::admin::{UpgradeStatusRequest, admin_client::AdminClient};
 use holdfast_storage::level::{TEST_LEVEL, TEST_LEVEL_VARIABLE};
@@ -40,6 +42,10 @@ impl Release {
             (Release::Old, Some(path)) => path.into(),
             _ => server_binary(),
         }
+    }
+
+    fn is_this_build(self) -> bool {
+        self.binary() == server_binary()
     }
 
     fn has_test_level(self) -> &'static str {
@@ -74,7 +80,7 @@ impl Release {
     /// Runs a command that needs no cluster.
     fn run(self, arguments: &str) -> Result<String, String> {
         let (program, arguments) = match self.binary() {
-            own if own == server_binary() => (holdfastctl(), arguments.to_owned()),
+            _ if self.is_this_build() => (holdfastctl(), arguments.to_owned()),
             // In release 0.2.0, the server has these commands.
             old => (old, arguments.replace("restore cluster", "backup restore")),
         };

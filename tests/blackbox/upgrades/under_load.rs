@@ -3,7 +3,7 @@
 
 use super::{
     Release::{self, New, Old},
-    backups::{Backups, restore},
+    backups::{Backups, for_old_release, restore},
     finalize, is_finalized,
 };
 use holdfast_harness::{
@@ -102,11 +102,12 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
     }
     for release in [New, Old, New] {
         roll_out_slowly(release, &mut cluster, &loads).await;
+        backups.wait_restorable(release).await;
     }
     // Before the finalization, the old release can restore the new release's backups.
     let revision = cluster.raw(0).revision().await;
-    for command in backups.of(&cluster).await {
-        restore(Old, &command, &mut restored).unwrap();
+    for command in for_old_release(&backups.of(&cluster).await) {
+        restore(Old, command, &mut restored).unwrap();
         restored.restart(0);
         assert!(restored.raw(0).revision().await >= revision, "{command}");
     }
@@ -127,7 +128,7 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
     }
     compare_members(&cluster, &loads).await;
 
-    // Leaders of both releases have written this timeline.
+    // Leaders of both releases have taken turns in this timeline.
     let keys = cluster.raw(0).range(everything()).await.unwrap().kvs;
     for command in backups.of(&cluster).await {
         restore(New, &command, &mut restored).unwrap();

@@ -268,6 +268,13 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         &mut self.machine
     }
 
+    /// See [`crate::Group::term_at`].
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+        let log = &self.node.raft.raft_log;
+        let index = index.max(log.first_index() - 1);
+        log.term(index).ok().filter(|_| index <= log.last_index())
+    }
+
     /// What this leader knows of the other members and of itself. Empty on any other member.
     pub fn progress(&self) -> Vec<Progress> {
         let raft = &self.node.raft;

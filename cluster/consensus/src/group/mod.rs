@@ -348,6 +348,12 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.core.lock().progress()
     }
 
+    /// The term of an entry. If the log was cut after it, the term of the cut, which is at least as
+    /// high. `None` after the last entry.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.core.lock().term_at(index)
+    }
+
     /// Drives the group until it is stopped. Needs its own thread, and starts `hf-log`.
     ///
     /// # Errors

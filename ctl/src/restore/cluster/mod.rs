@@ -240,7 +240,7 @@ fn records(found: &Found) -> Vec<(Bytes, Bytes)> {
     let mut records = vec![holdfast_state::level_record(found.level())];
     if let Some(timeline) = &found.timeline {
         let parent = u128::from_str_radix(&timeline.id, 16).unwrap_or(0);
-        records.push(Timeline { id: 0, parent }.record());
+        records.push(Timeline::child_of(parent).record());
     }
     if let Some(mut registry) = found.registry.clone() {
         for tenant in found.tenants.iter().filter(|it| it.id != TenantId::DEFAULT) {

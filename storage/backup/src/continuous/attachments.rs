@@ -3,12 +3,15 @@
 //!
 //! Each write adds a numbered version, because a bucket may refuse to overwrite an object.
 
-use crate::continuous::manifest::numbered_name;
 use crate::continuous::{Archive, ArchiveError};
 
 const DIRECTORY: &str = "attachments";
 /// An administrator can remove a damaged version, and thus go back to the one before it.
 const VERSIONS_KEPT: usize = 8;
+
+fn numbered_name(directory: &str, number: u64) -> String {
+    format!("{directory}/{number:012}")
+}
 
 impl Archive {
     /// The names of all attachments.

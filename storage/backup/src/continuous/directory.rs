@@ -5,11 +5,14 @@
 
 use crate::continuous::ArchiveError;
 use object_store::PutPayload;
-use rustix::fs::{AtFlags, Mode, OFlags, linkat, mkdirat, openat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, linkat, mkdirat, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+
+/// Small sections are collected into writes of this size.
+const WRITE_BYTES: usize = 256 << 10;
 
 /// Runs an operation on the object `name` on another thread, because a network disk may hang.
 pub(crate) async fn blocking<T: Send + 'static>(
@@ -114,16 +117,33 @@ impl NewFile {
     /// Appends and syncs a part. One sync of a whole large file would occupy the disk for seconds,
     /// and delay the raft log if that is on the same disk.
     pub(crate) fn append(mut self, part: &PutPayload) -> io::Result<NewFile> {
+        let mut buffered = io::BufWriter::with_capacity(WRITE_BYTES, &mut self.file);
         part.iter()
-            .try_for_each(|bytes| self.file.write_all(bytes))?;
+            .try_for_each(|bytes| buffered.write_all(bytes))?;
+        buffered
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?;
         sync(&self.file)?;
         Ok(self)
     }
 
     /// Gives the file its final name. Returns `false` if that name exists.
     pub(crate) fn finish(self) -> io::Result<bool> {
+        // Some shares refuse to rename an open file.
+        drop(self.file);
         let TemporaryName { directory, name } = &self.temporary;
-        match linkat(directory, name, directory, &self.name, AtFlags::empty()) {
+        let linked = linkat(directory, name, directory, &self.name, AtFlags::empty());
+        // Shares such as SMB have no hard links, and refuse them with various errors. There, an
+        // empty file reserves the name.
+        let named = linked.or_else(|error| {
+            if error == Errno::EXIST {
+                return Err(error);
+            }
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            openat(directory, &self.name, flags, Mode::from_raw_mode(0o666))?;
+            renameat(directory, name, directory, &self.name)
+        });
+        match named {
             Ok(()) => sync(directory).map(|()| true),
             Err(Errno::EXIST) => Ok(false),
             Err(error) => Err(error.into()),

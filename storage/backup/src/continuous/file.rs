@@ -1,14 +1,16 @@
-//! The files of a chain. A full backup and an increment have the same format: a sequence of
+//! The contents of the parts of a chain. A full backup and an increment have the same format: a sequence of
 //! protobuf messages, each preceded by its length.
 
 use crate::continuous::clock::RevisionMark;
-use crate::file::{ClosedFile, ReadAt, TemporaryFile, check_room};
+use crate::file::{ReadAt, TemporaryFile, check_room};
 use bytes::Bytes;
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The free space of the disk is checked after this many bytes.
 const ROOM_CHECK_BYTES: u64 = 4 << 20;
@@ -125,24 +127,25 @@ impl PartWriter {
     }
 }
 
-/// A downloaded file of a chain.
-pub(crate) struct Download(pub(crate) TemporaryFile<ClosedFile<tempfile::TempPath>>);
+/// The contents of a downloaded part: a range of a temporary file.
+#[derive(Clone)]
+pub(crate) struct Download(pub(crate) Arc<dyn ReadAt>, pub(crate) Range<u64>);
 
-/// Reads a file from an offset to its end.
-struct Reader<'a>(&'a dyn ReadAt, u64);
-
-impl Read for Reader<'_> {
+impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = (self.0.length()? - self.1).min(buffer.len() as u64);
-        self.0.fill(&mut buffer[..length as usize], self.1)?;
-        self.1 += length;
+        let length = (self.1.end - self.1.start).min(buffer.len() as u64);
+        if length > 0 {
+            self.0.fill(&mut buffer[..length as usize], self.1.start)?;
+        }
+        self.1.start += length;
         Ok(length as usize)
     }
 }
 
 impl Download {
-    pub(crate) fn read(&self, mut each: impl FnMut(PartItem) -> io::Result<()>) -> io::Result<()> {
-        let mut file = BufReader::with_capacity(READ_BYTES, Reader(&self.0, 0));
+    pub(crate) fn items(&self, mut each: impl FnMut(PartItem) -> io::Result<()>) -> io::Result<()> {
+        let capacity = (self.1.end - self.1.start).min(READ_BYTES as u64);
+        let mut file = BufReader::with_capacity(capacity as usize, self.clone());
         while !file.fill_buf()?.is_empty() {
             let mut length = [0; 4];
             file.read_exact(&mut length)?;

@@ -1,29 +1,23 @@
 //! The manifest: the list of all backups in a timeline. It has a [`History`] for each tenant, which
-//! consists of [`Chain`]s, which consist of [`Part`]s.
+//! consists of [`Chain`]s.
 //!
-//! The leader writes a new manifest, under the next number, after each round of uploads. That write
-//! is the commit: an object is part of a backup only if the manifest has its hash.
+//! An object of the stream has the manifest's changes. Its creation is the commit: an object is part
+//! of a backup only if the stream has its hash.
 
+use crate::continuous::ArchiveError;
 use crate::continuous::clock::{Period, Stamp, time_text, unix_ms};
-use crate::continuous::{Archive, ArchiveError};
 use holdfast_storage::level::{FIRST_LEVEL, LevelError, first_release};
-use object_store::ObjectMeta;
 use prost::Message;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 /// The key of the registry of tenants, in place of a UID. The registry is backed up like a tenant
 /// without rows.
 pub(crate) const REGISTRY: &str = "tenants";
-/// The manifest lists at most this many earlier parts of a chain. More are moved to an index
-/// object, because the manifest is written in every round and must stay small.
-pub(crate) const LISTED_PARTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
-/// The manifests before the newest one stay for readers, and in case it is damaged.
-pub(crate) const MANIFESTS_KEPT: usize = 3;
-/// The highest number that fits a [`numbered_name`].
-pub(crate) const NUMBER_MAX: u64 = 999_999_999_999;
-/// How often a reader tries again, if a leader replaces the manifest meanwhile.
-const READ_ATTEMPTS: usize = 10;
+/// A reader keeps a description of each section in memory, so a section counts as at least this
+/// many bytes towards the size of a batch.
+const SECTION_WEIGHT_MIN: u64 = 2 << 10;
 
 /// The backups of all tenants in one timeline.
 #[derive(Clone, Message)]
@@ -34,14 +28,31 @@ pub struct Manifest {
     /// The cluster's id. It is not unique: other clusters may have the same one.
     #[prost(fixed64, tag = "2")]
     pub cluster_id: u64,
-    /// The random id of the process that wrote this manifest. `term` and `index` are its Raft term
-    /// and applied index.
+    /// The random number of the leader that wrote it, and that leader's Raft term.
     #[prost(fixed64, tag = "3")]
     pub(crate) writer: u64,
     #[prost(uint64, tag = "4")]
     pub(crate) term: u64,
+    /// Whether `writer` is among the claims of the cluster's timeline.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_claimed: bool,
+    /// The index and the term of the last entry of the log that the backups may have.
     #[prost(uint64, tag = "5")]
-    pub(crate) index: u64,
+    pub(crate) log_index: u64,
+    #[prost(uint64, tag = "11")]
+    pub(crate) log_term: u64,
+    /// The number of its object in the stream, and that of the last checkpoint up to there.
+    #[prost(uint64, tag = "12")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "13")]
+    pub(crate) checkpoint: u64,
+    /// When its round began. A tenant that its changes do not name was unchanged until then.
+    #[prost(uint64, tag = "14")]
+    pub(crate) round_time: Stamp,
+    /// Some checkpoints with their times, oldest first. The stream is deleted only up to one that
+    /// has expired, because a bucket may refuse to delete recent objects.
+    #[prost(message, repeated, tag = "15")]
+    pub(crate) milestones: Vec<Milestone>,
     #[prost(message, repeated, tag = "6")]
     pub(crate) periods: Vec<Period>,
     /// The backups of each tenant, by UID.
@@ -49,15 +60,24 @@ pub struct Manifest {
     pub(crate) histories: BTreeMap<String, History>,
     /// The format levels above the first, ascending.
     #[prost(message, repeated, tag = "8")]
-    levels: Vec<LevelChange>,
+    pub(crate) levels: Vec<LevelChange>,
     /// The ancestors of `parent`, so that a restore need not read those timelines.
     #[prost(string, repeated, tag = "10")]
     pub(crate) ancestors: Vec<String>,
 }
 
+/// A checkpoint, and when it was written.
+#[derive(Clone, Message)]
+pub(crate) struct Milestone {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) time: Stamp,
+}
+
 /// A rise of the cluster's format level.
 #[derive(Clone, PartialEq, Message)]
-struct LevelChange {
+pub(crate) struct LevelChange {
     #[prost(uint32, tag = "1")]
     level: u32,
     /// The first release that reads it.
@@ -90,11 +110,15 @@ pub struct History {
     /// [`Chain::tenant_id`] lacks all that was written there.
     #[prost(uint32, tag = "6")]
     pub(crate) returned_as: u32,
+    /// Only in the changes of a manifest: how many of the earlier chains precede `chains`.
+    #[prost(uint32, tag = "7")]
+    kept_chains: u32,
 }
 
-/// A full backup and its increments. An *index* is an object with an earlier state of this message.
+/// A full backup and its increments.
 #[derive(Clone, PartialEq, Message)]
 pub struct Chain {
+    /// Where the parts are that have objects of their own.
     #[prost(string, tag = "1")]
     pub(crate) directory: String,
     /// The tenant's number in the keys of its state records.
@@ -115,11 +139,15 @@ pub struct Chain {
     /// Whether a leader has found one of its objects missing or changed, or its contents invalid.
     #[prost(bool, tag = "7")]
     pub is_damaged: bool,
-    /// The index object, which lists the parts before `earlier`.
-    #[prost(message, optional, tag = "8")]
-    pub(crate) index: Option<Object>,
-    #[prost(message, repeated, tag = "9")]
-    pub(crate) earlier: Vec<Part>,
+    #[prost(message, required, tag = "8")]
+    pub(crate) full: Part,
+    /// The number of its increments, and the objects of the stream among which they are.
+    #[prost(uint64, tag = "9")]
+    pub(crate) increments: u64,
+    #[prost(uint64, tag = "12")]
+    pub(crate) stream_start: u64,
+    #[prost(uint64, tag = "13")]
+    pub(crate) stream_end: u64,
     /// The newest part.
     #[prost(message, required, tag = "10")]
     pub last: Part,
@@ -132,8 +160,12 @@ pub struct Chain {
 /// A full backup or an increment, and the state of the tenant that it leads to.
 #[derive(Clone, PartialEq, Message)]
 pub struct Part {
-    #[prost(message, required, tag = "1")]
-    pub(crate) object: Object,
+    /// Random. The next increment names it.
+    #[prost(fixed64, tag = "6")]
+    pub(crate) id: u64,
+    /// `None` if its contents are in its section.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) object: Option<Object>,
     #[prost(uint64, tag = "2")]
     pub(crate) time: Stamp,
     /// The tenant was unchanged until then.
@@ -144,9 +176,7 @@ pub struct Part {
     pub revision: i64,
     #[prost(int64, tag = "5")]
     pub(crate) compacted: i64,
-    /// A new leader compares these two hashes with its own state.
-    #[prost(fixed64, tag = "6")]
-    pub(crate) last_row_hash: u64,
+    /// Tells a new leader whether the state records have changed.
     #[prost(fixed64, tag = "7")]
     pub(crate) records_hash: u64,
     /// Whether the part has all state records, and not only the changed ones.
@@ -171,6 +201,27 @@ pub(crate) struct Object {
     pub(crate) sha256: Vec<u8>,
 }
 
+impl Chain {
+    pub(crate) fn stream(&self) -> Range<u64> {
+        self.stream_start..self.stream_end
+    }
+
+    /// What it counts towards the size of a batch, in bytes.
+    pub(crate) fn weight(&self) -> u64 {
+        self.bytes
+            .max(self.increments.saturating_mul(SECTION_WEIGHT_MIN))
+    }
+}
+
+impl History {
+    /// The same history of a tenant that has not changed until `time`.
+    fn extend(&mut self, time: Stamp) {
+        if let (Some(chain), None) = (self.chains.last_mut(), self.removed) {
+            chain.last.until = chain.last.until.max(time);
+        }
+    }
+}
+
 impl Object {
     pub(crate) fn name(&self, directory: &str) -> String {
         format!("{directory}/{:016x}", self.id)
@@ -181,6 +232,43 @@ impl Manifest {
     /// The tenants with their UIDs, also removed ones.
     pub fn tenants(&self) -> impl Iterator<Item = (&String, &History)> {
         self.histories.iter().filter(|(uid, _)| *uid != REGISTRY)
+    }
+
+    /// Leaves out what [`Manifest::apply`] derives from the previous manifest, which must have no
+    /// tenant that this one lacks. So an idle tenant costs nothing.
+    pub(crate) fn changes_since(mut self, previous: &Manifest) -> Manifest {
+        self.histories.retain(|uid, history| {
+            let Some(mut before) = previous.histories.get(uid).cloned() else {
+                return true;
+            };
+            before.extend(self.round_time);
+            let pairs = before.chains.iter().zip(&history.chains);
+            let (kept, has_changed) = (
+                pairs.take_while(|(a, b)| a == b).count(),
+                before != *history,
+            );
+            history.chains.drain(..kept);
+            history.kept_chains = kept as u32;
+            has_changed
+        });
+        self
+    }
+
+    /// The inverse of [`Manifest::changes_since`].
+    pub(crate) fn apply(&mut self, mut changes: Manifest) {
+        let mut all = std::mem::take(&mut self.histories);
+        all.values_mut()
+            .for_each(|history| history.extend(changes.round_time));
+        for (uid, mut history) in std::mem::take(&mut changes.histories) {
+            let before = all.remove(&uid).unwrap_or_default().chains.into_iter();
+            let kept = before.take(std::mem::take(&mut history.kept_chains) as usize);
+            history.chains.splice(..0, kept);
+            all.insert(uid, history);
+        }
+        *self = Manifest {
+            histories: all,
+            ..changes
+        };
     }
 
     /// The registry, and the tenants that are not removed.
@@ -218,7 +306,7 @@ impl Manifest {
         }
     }
 
-    fn check_levels(self) -> Result<Manifest, ArchiveError> {
+    pub(crate) fn check_levels(self) -> Result<Manifest, ArchiveError> {
         for change in self.levels.iter().rev() {
             LevelError::check_backup(change.level.into(), change.release.as_bytes())?;
         }
@@ -267,85 +355,4 @@ impl Manifest {
 
 pub(crate) fn timeline_name(id: u128) -> String {
     format!("{id:032x}")
-}
-
-pub(crate) fn manifest_directory(timeline: &str) -> String {
-    format!("{timeline}/manifest")
-}
-
-pub(crate) fn numbered_name(directory: &str, number: u64) -> String {
-    format!("{directory}/{number:012}")
-}
-
-/// The number and the size in bytes of each file that has a [`numbered_name`].
-fn numbers_of(files: BTreeMap<String, ObjectMeta>) -> Vec<(u64, u64)> {
-    files
-        .into_iter()
-        .filter(|(name, _)| name.len() == 12 && !name.starts_with('+'))
-        .filter_map(|(name, file)| Some((name.parse().ok()?, file.size)))
-        .collect()
-}
-
-impl Archive {
-    /// The numbers and sizes of the objects with a [`numbered_name`], in ascending order.
-    pub(crate) async fn list_numbered(
-        &self,
-        directory: &str,
-    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
-        Ok(numbers_of(self.list(directory).await?.files))
-    }
-
-    /// Like [`Archive::list_numbered`], without the numbers up to `after`. A bucket that refuses
-    /// deletions may have millions of them.
-    pub(crate) async fn list_numbered_after(
-        &self,
-        directory: &str,
-        after: u64,
-    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
-        Ok(numbers_of(
-            self.list_after(directory, &numbered_name(directory, after))
-                .await?,
-        ))
-    }
-
-    /// The newest manifest of a timeline.
-    ///
-    /// # Errors
-    /// [`ArchiveError::NotFound`] if it has none. An older one never replaces a damaged one.
-    /// [`ArchiveError::Level`] if it needs a newer release.
-    pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
-        let (directory, mut tried) = (manifest_directory(timeline), None);
-        let mut failure = ArchiveError::NotFound(format!("{directory} is missing"));
-        for _ in 0..READ_ATTEMPTS {
-            let newest = self.list_numbered(&directory).await?.pop();
-            let Some((number, bytes)) = newest.filter(|_| newest != tried) else {
-                break;
-            };
-            match self
-                .read_message(&numbered_name(&directory, number), bytes)
-                .await
-            {
-                Ok(manifest) => return Manifest::check_levels(manifest),
-                Err(error) => (failure, tried) = (error, newest),
-            }
-        }
-        Err(failure)
-    }
-
-    /// All parts of a chain, in order. There is at least one.
-    pub(crate) async fn parts_of(&self, chain: &Chain) -> Result<Vec<Part>, ArchiveError> {
-        let (mut parts, mut listing) = (Vec::new(), chain.clone());
-        loop {
-            parts.push(listing.last);
-            parts.extend(listing.earlier.into_iter().rev());
-            let Some(index) = listing.index else {
-                parts.reverse();
-                return Ok(parts);
-            };
-            let mut bytes = Vec::new();
-            self.download(&chain.directory, &index, &mut bytes).await?;
-            let invalid = |error| ArchiveError::object(&index.name(&chain.directory), error);
-            listing = Chain::decode(&bytes[..]).map_err(invalid)?;
-        }
-    }
 }

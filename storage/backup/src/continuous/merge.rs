@@ -19,14 +19,14 @@ use std::io;
 const UNKNOWN_LEASE_SECONDS: i64 = 60;
 
 /// The state records after the first files of a chain, ordered by key.
-pub(crate) fn records(files: &[(&Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
+pub(crate) fn records(files: &[(Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
     let first = files.iter().rposition(|(part, _)| part.has_all_records);
     scan(&files[first.unwrap_or(0)..], drop)
 }
 
 /// Like [`records`], and passes on all rows of these files in the same pass.
 fn scan(
-    files: &[(&Part, Download)],
+    files: &[(Part, Download)],
     mut on_row: impl FnMut(Row),
 ) -> io::Result<Vec<(Bytes, Bytes)>> {
     let mut records = BTreeMap::new();
@@ -34,7 +34,7 @@ fn scan(
         if part.has_all_records {
             records.clear();
         }
-        file.read(|item| {
+        file.items(|item| {
             if !item.is_record() {
                 item.into_row().into_iter().for_each(&mut on_row);
             } else if let Some(value) = item.value {
@@ -52,7 +52,7 @@ fn scan(
 /// come from `files[records_part]`. Needs memory for all keys. Returns the state records that a
 /// snapshot cannot hold.
 pub(crate) fn merge(
-    files: &[(&Part, Download)],
+    files: &[(Part, Download)],
     (origin, tenant): (Origin, TenantId),
     (records_part, revision): (usize, i64),
     out: &mut TemporaryFile,
@@ -106,7 +106,7 @@ pub(crate) fn merge(
     };
     crate::file::write_rows(head, origin, out, |add| {
         files.iter().try_for_each(|(_, file)| {
-            file.read(|item| match item.into_row() {
+            file.items(|item| match item.into_row() {
                 Some(row) if row.revision.main <= revision && is_kept(&row) => add(row),
                 _ => Ok(()),
             })

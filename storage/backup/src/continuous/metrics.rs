@@ -18,7 +18,7 @@ impl BackupMetrics {
     pub fn new(r: &Registry) -> BackupMetrics {
         let files = r.counters(
             "holdfast_backup_uploaded_files_total",
-            "Backups of tenants that were uploaded.",
+            "Objects that were uploaded: full backups, and objects with increments.",
             &["kind"],
         );
         for kind in ["full", "increment"] {
@@ -40,7 +40,7 @@ impl BackupMetrics {
             files,
             bytes: r.counter(
                 "holdfast_backup_uploaded_bytes_total",
-                "Bytes of the backups of tenants that were uploaded.",
+                "Bytes of the objects that were uploaded.",
             ),
         };
         metrics.report(None);

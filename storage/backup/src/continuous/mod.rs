@@ -8,11 +8,14 @@
 //!
 //! * A *timeline* is one unbroken history of a cluster. A restored cluster begins a new one.
 //!
-//! * A *chain* is a full backup of one tenant with the increments that follow it. Each of these
-//!   files is a *part*. To *renew* a chain is to begin a new one with a full backup.
+//! * A *chain* is a full backup of one tenant with the increments that follow it. Each of these is
+//!   a *part*. To *renew* a chain is to begin a new one with a full backup.
 //!
-//! * The *manifest* lists the chains of a timeline. In each *round*, the leader uploads what has
-//!   changed, and writes the next manifest.
+//! * The *stream* has the increments of all tenants. In each *round*, the leader adds one object to
+//!   it, with a *section* for each tenant that has changed.
+//!
+//! * The *manifest* says where each chain begins and ends. The stream has it, too: now and then
+//!   whole, as a *checkpoint*, and otherwise its changes.
 //!
 //! * A *mark* records which revision a tenant had at a time, so that any second can be restored.
 //!
@@ -24,6 +27,7 @@ mod bucket;
 mod clock;
 mod directory;
 mod error;
+mod fetch;
 mod file;
 mod manifest;
 mod merge;
@@ -33,6 +37,7 @@ mod renewal;
 mod retention;
 mod store;
 mod store_failure;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod timeline_end;
@@ -42,8 +47,9 @@ mod uploader;
 pub use clock::{time_text, unix_ms};
 pub use error::ArchiveError;
 pub use manifest::{Chain, History, Manifest, Part};
-pub use recovery::{Recovered, Recovery, Target};
+pub use recovery::{Downloaded, Recovered, Recovery, Target};
 pub use retention::Retention;
 pub use store::Archive;
 pub use timeline_end::LastReadable;
+pub use timelines::OLD_BACKUPS;
 pub use uploader::{BackupHealth, Member, Uploader, UploaderOptions};

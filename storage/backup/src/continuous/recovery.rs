@@ -1,19 +1,21 @@
 //! Makes the snapshot of a tenant at a revision or a time from the archive.
 
 use crate::continuous::clock::{Stamp, time_text, unix_ms};
+use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
 use crate::continuous::file::Download;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::timelines::Timelines;
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest, Part, merge};
-use crate::file::{Backup, ClosedFile, Origin, TemporaryFile};
+use crate::file::{Backup, Origin};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_state::{CopyPath, Registry, ServingState, TenantUid, Transfers, Validator};
 use holdfast_storage::TenantId;
-use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::path::PathBuf;
 
-pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 8;
+/// With a store that answers after 30 ms, this reads the 8,640 objects of a day in four seconds.
+const REQUESTS_IN_FLIGHT: usize = 64;
 /// A second is covered if the tenant's revision was read at most this long before it.
 const READING_AGE_MAX_MS: u64 = 999;
 
@@ -53,18 +55,26 @@ pub struct Recovery {
     pub archive: Archive,
     /// The timeline's id.
     pub timeline: String,
-    /// Its newest manifest.
+    /// Its newest manifest that can be read.
     pub manifest: Manifest,
+    /// Why a later manifest cannot be read.
+    pub damage: Option<String>,
     /// Whether no other timeline of the archive was written later, or may have been.
     pub is_newest: bool,
     /// For temporary files.
     pub(crate) directory: PathBuf,
 }
 
+/// The chains that some tenants need for one target, by their directories.
+pub struct Downloaded {
+    target: Target,
+    pub(crate) chains: HashMap<String, FetchedChain>,
+}
+
 /// Which state of a chain is restored.
 struct RestorePlan<'a> {
     chain: &'a Chain,
-    parts: Vec<Part>,
+    fetched: &'a FetchedChain,
     /// The part whose state records are used.
     records_part: usize,
     revision: i64,
@@ -87,10 +97,11 @@ impl Recovery {
     ) -> Result<Recovery, ArchiveError> {
         let all = Timelines::read(&archive).await?;
         let newest = all.newest();
-        let (timeline, manifest) = all.choose(timeline)?;
+        let (timeline, found) = all.choose(timeline)?;
         Ok(Recovery {
             is_newest: newest == [timeline.as_str()],
-            manifest,
+            manifest: found.manifest,
+            damage: found.damage.map(|error| error.to_string()),
             archive,
             timeline,
             directory,
@@ -142,11 +153,31 @@ impl Recovery {
         history.is_none_or(|history| history.removed.is_some())
     }
 
-    /// The bytes that the restore of a tenant's newest state downloads.
-    pub fn newest_bytes(&self, uid: TenantUid) -> u64 {
-        let history = self.manifest.histories.get(&uid.to_string());
-        let chain = history.and_then(|history| history.chains.last());
-        chain.map_or(0, |chain| chain.bytes)
+    /// The bytes that the restore of these tenants downloads.
+    pub fn download_bytes(&self, tenants: &[TenantUid], target: Target) -> u64 {
+        let chains = tenants
+            .iter()
+            .flat_map(|uid| self.downloaded_chains(&uid.to_string(), target));
+        chains.map(|chain| chain.bytes).sum()
+    }
+
+    /// Divides tenants into batches for [`Recovery::download`], each of about 1 GiB or a single
+    /// tenant. In the order of their numbers, they need the fewest requests.
+    pub fn batches(&self, tenants: &[TenantUid], target: Target) -> Vec<Vec<TenantUid>> {
+        let (mut batches, mut sum) = (Vec::<Vec<_>>::new(), 0);
+        for uid in tenants {
+            let chains = self.downloaded_chains(&uid.to_string(), target);
+            let weight: u64 = chains.iter().map(|chain| chain.weight()).sum();
+            sum += weight;
+            match batches.last_mut() {
+                Some(batch) if sum <= BATCH_BYTES => batch.push(*uid),
+                _ => {
+                    batches.push(vec![*uid]);
+                    sum = weight;
+                }
+            }
+        }
+        batches
     }
 
     /// The tenants with their names, limits and CAs, from the last backup before the target. Also
@@ -162,9 +193,12 @@ impl Recovery {
             Target::Revision(_) => Target::Newest,
             other => other,
         };
-        let plan = self.plan(REGISTRY, target).await?;
-        let registry = Validator(CopyPath::Archive)
-            .registry(&merge::records(&self.download_all(&plan).await?)?)?;
+        let downloaded = self
+            .fetch(self.needed_chains(REGISTRY, target)?, target)
+            .await?;
+        let plan = self.plan(REGISTRY, &downloaded)?;
+        let records = merge::records(&plan.fetched.parts[..=plan.records_part])?;
+        let registry = Validator(CopyPath::Archive).registry(&records)?;
         let [from, to] =
             [plan.records_time, plan.time.unwrap_or(0)].map(|time| unix_ms(time) / 1_000);
         let created = self.manifest.tenants().filter(|(_, history)| {
@@ -182,17 +216,81 @@ impl Recovery {
         Ok((registry, missing))
     }
 
-    /// Downloads a tenant's files up to `target`, merges them into a snapshot, and verifies that.
+    /// Downloads what [`Recovery::recover`] and [`Recovery::last_revocations`] need for these
+    /// tenants.
+    ///
+    /// # Errors
+    /// [`ArchiveError`], except for what concerns a single tenant.
+    pub async fn download(
+        &self,
+        tenants: &[TenantUid],
+        target: Target,
+    ) -> Result<Downloaded, ArchiveError> {
+        let chains = tenants
+            .iter()
+            .flat_map(|uid| self.downloaded_chains(&uid.to_string(), target));
+        self.fetch(chains.collect(), target).await
+    }
+
+    pub(crate) async fn fetch(
+        &self,
+        chains: Vec<&Chain>,
+        target: Target,
+    ) -> Result<Downloaded, ArchiveError> {
+        let fetcher = Fetcher {
+            archive: &self.archive,
+            timeline: &self.timeline,
+            directory: &self.directory,
+            requests_in_flight: REQUESTS_IN_FLIGHT,
+        };
+        let mut fetched = fetcher.fetch(&chains).await?;
+        // A lost section also said until when the part before it was valid. The manifest before the
+        // lost object says that, too.
+        let mut manifests = HashMap::new();
+        for FetchedChain { parts, gap } in &mut fetched {
+            let (Some((last, _)), Some(number)) =
+                (parts.last_mut(), gap.as_ref().and_then(|it| it.number))
+            else {
+                continue;
+            };
+            let times: &HashMap<u64, Stamp> = match manifests.entry(number) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    let before = self
+                        .archive
+                        .manifest_at(&self.timeline, number.saturating_sub(1))
+                        .await;
+                    let histories = before
+                        .map(|it| it.histories)
+                        .unwrap_or_default()
+                        .into_values();
+                    let all = histories.flat_map(|history| history.chains);
+                    new.insert(all.map(|chain| (chain.last.id, chain.last.until)).collect())
+                }
+            };
+            last.until = last.until.max(times.get(&last.id).copied().unwrap_or(0));
+        }
+        let directories = chains.iter().map(|chain| chain.directory.clone());
+        Ok(Downloaded {
+            target,
+            chains: directories.zip(fetched).collect(),
+        })
+    }
+
+    /// Merges a tenant's parts into a snapshot, and verifies that.
     ///
     /// # Errors
     /// [`ArchiveError`], also if only an earlier state could be restored.
-    pub async fn recover(
+    pub fn recover(
         &self,
         tenant: TenantUid,
-        target: Target,
+        downloaded: &Downloaded,
     ) -> Result<Recovered, ArchiveError> {
-        let plan = self.plan(&tenant.to_string(), target).await?;
-        let files = self.download_all(&plan).await?;
+        let (plan, target) = (
+            self.plan(&tenant.to_string(), downloaded)?,
+            downloaded.target,
+        );
+        let files = plan.files()?;
         let origin = Origin {
             cluster_id: self.manifest.cluster_id,
             level: match target {
@@ -205,72 +303,143 @@ impl Recovery {
         };
         let ids = (origin, TenantId(plan.chain.tenant_id));
         let state = (plan.records_part, plan.revision);
-        let (backup, other_records) = Backup::in_temporary_file(&self.directory, move |file| {
-            merge::merge(&files, ids, state, file)
+        let (backup, other_records) = Backup::in_temporary_file(&self.directory, |file| {
+            merge::merge(files, ids, state, file)
         })?;
         Ok(Recovered {
             backup,
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
-            is_importing: plan.parts[plan.records_part].is_importing,
+            is_importing: files[plan.records_part].0.is_importing,
             is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
             serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
             other_records,
         })
     }
 
-    /// Chooses the chain, the part and the revision that give a tenant's state at `target`.
-    async fn plan(&self, uid: &str, target: Target) -> Result<RestorePlan<'_>, ArchiveError> {
+    pub(crate) fn chains_of(&self, uid: &str) -> &[Chain] {
         let history = self.manifest.histories.get(uid);
-        let chains = history.map_or(&[][..], |history| &history.chains);
+        history.map_or(&[], |history| &history.chains)
+    }
+
+    /// The chain that has a tenant's state at `target`. For a second after that chain's end, also
+    /// the next chain.
+    fn needed_chains(&self, uid: &str, target: Target) -> Result<Vec<&Chain>, ArchiveError> {
+        let chains = self.chains_of(uid);
         let newest = chains
             .last()
             .ok_or_else(|| not_found("its first backup is missing"))?;
-        let revision = match target {
-            Target::Newest if history.is_some_and(|it| newest.tenant_id < it.returned_as) => {
-                return Err(not_found(
-                    "it has returned from another cluster, and its first backup since is missing",
-                ));
+        let returned_as = self
+            .manifest
+            .histories
+            .get(uid)
+            .map_or(0, |it| it.returned_as);
+        match (target, &self.damage) {
+            (Target::Newest, Some(damage)) => Err(not_found(format!(
+                "the end of the timeline cannot be read, so give --at {} or earlier: {damage}",
+                time_text(self.manifest.round_time)
+            ))),
+            (Target::Newest, _) if newest.tenant_id < returned_as => Err(not_found(
+                "it has returned from another cluster, and its first backup since is missing",
+            )),
+            (Target::Newest, _) => Ok(vec![newest]),
+            (Target::Second(second), _) => {
+                let wanted = self.manifest.stamp(second)?;
+                let at = chains.iter().rposition(|chain| chain.first_time <= wanted);
+                let at =
+                    at.ok_or_else(|| uncovered("later", chains[0].first_time.saturating_add(999)))?;
+                let count = if wanted <= chains[at].last.until {
+                    1
+                } else {
+                    2
+                };
+                Ok(chains[at..].iter().take(count).collect())
             }
-            Target::Newest => return self.plan_last(newest, |_| true).await,
-            Target::Second(second) => {
-                return self.plan_time(chains, self.manifest.stamp(second)?).await;
+            (Target::Revision(revision), _) => {
+                // The oldest chain has the users and roles of the revision's time.
+                let fitting = chains
+                    .iter()
+                    .filter(|it| (it.first_revision..=it.last.revision).contains(&revision));
+                let chain = fitting.min_by_key(|chain| chain.is_damaged);
+                let missing = || {
+                    not_found(format!(
+                        "no backup has revision {revision}: see `holdfastctl backup list`"
+                    ))
+                };
+                Ok(vec![chain.ok_or_else(missing)?])
             }
-            Target::Revision(revision) => revision,
-        };
-        // The oldest chain has the users and roles of the revision's time.
-        let has_revision =
-            |chain: &&Chain| (chain.first_revision..=chain.last.revision).contains(&revision);
-        let chain = chains
-            .iter()
-            .filter(has_revision)
-            .min_by_key(|chain| chain.is_damaged);
-        let missing = || {
-            not_found(format!(
-                "no backup has revision {revision}: see `holdfastctl backup list`"
-            ))
-        };
-        let mut plan = self
-            .plan_last(chain.ok_or_else(missing)?, |part| part.revision <= revision)
-            .await?;
-        (plan.time, plan.revision) = (plan.time.filter(|_| plan.revision == revision), revision);
-        Ok(plan)
+        }
     }
 
-    /// The state of the last part that fits, or else of the full backup.
-    async fn plan_last<'a>(
-        &self,
-        chain: &'a Chain,
-        fits: impl Fn(&Part) -> bool,
+    /// The needed chains, and the newest one for its revocations.
+    fn downloaded_chains(&self, uid: &str, target: Target) -> Vec<&Chain> {
+        let mut chains = self.needed_chains(uid, target).unwrap_or_default();
+        chains.extend(self.chains_of(uid).last().filter(|_| !chains.is_empty()));
+        chains.dedup_by_key(|chain| &chain.directory);
+        chains
+    }
+
+    /// Chooses the chain, the part and the revision that give a tenant's state.
+    fn plan<'a>(
+        &'a self,
+        uid: &str,
+        downloaded: &'a Downloaded,
     ) -> Result<RestorePlan<'a>, ArchiveError> {
-        let parts = self.archive.parts_of(chain).await?;
-        let records_part = parts.iter().rposition(fits).unwrap_or(0);
+        let chains = self.needed_chains(uid, downloaded.target)?;
+        let last_that = |chain: &'a Chain, fits: &dyn Fn(&Part) -> bool| {
+            let fetched = downloaded.chains.get(&chain.directory);
+            RestorePlan::last_that(
+                chain,
+                fetched.ok_or_else(|| not_found("it was not downloaded"))?,
+                fits,
+            )
+        };
+        match downloaded.target {
+            Target::Newest => {
+                let plan = last_that(chains[0], &|_| true)?;
+                plan.fetched.check_complete().map(|()| plan)
+            }
+            Target::Revision(revision) => {
+                let mut plan = last_that(chains[0], &|part| part.revision <= revision)?;
+                (plan.time, plan.revision) =
+                    (plan.time.filter(|_| plan.revision == revision), revision);
+                Ok(plan)
+            }
+            Target::Second(second) => {
+                let wanted = self.manifest.stamp(second)?;
+                let next_chain = || {
+                    chains
+                        .get(1)
+                        .map(|chain| last_that(chain, &|_| false))
+                        .transpose()
+                };
+                last_that(chains[0], &|part| part.time <= wanted)?.at_time(wanted, next_chain)
+            }
+        }
+    }
+}
+
+impl<'a> RestorePlan<'a> {
+    /// The state of the last part that fits, or else of the full backup.
+    fn last_that(
+        chain: &'a Chain,
+        fetched: &'a FetchedChain,
+        fits: &dyn Fn(&Part) -> bool,
+    ) -> Result<RestorePlan<'a>, ArchiveError> {
+        if fetched.parts.is_empty() {
+            fetched.check_complete()?;
+        }
+        let records_part = fetched
+            .parts
+            .iter()
+            .rposition(|(part, _)| fits(part))
+            .unwrap_or(0);
         let Part {
             revision, until, ..
-        } = parts[records_part];
+        } = fetched.parts[records_part].0;
         Ok(RestorePlan {
             chain,
-            parts,
+            fetched,
             records_part,
             revision,
             time: Some(until),
@@ -278,44 +447,32 @@ impl Recovery {
         })
     }
 
-    /// Plans the restore of the state at `wanted`. If that time lies between two parts, the marks
-    /// in the later part give the revision.
-    async fn plan_time<'a>(
-        &self,
-        chains: &'a [Chain],
+    /// Moves on to the state at `wanted`. If that time lies between two parts, the marks in the
+    /// later part give the revision.
+    fn at_time(
+        mut self,
         wanted: Stamp,
+        next_chain: impl FnOnce() -> Result<Option<RestorePlan<'a>>, ArchiveError>,
     ) -> Result<RestorePlan<'a>, ArchiveError> {
-        let uncovered = |side: &str, time: Stamp| {
-            let time = time_text(time);
-            not_found(format!(
-                "no backup covers that second; the nearest {side} state is of {time}"
-            ))
-        };
-        let at = chains.iter().rposition(|chain| chain.first_time <= wanted);
-        let at = at.ok_or_else(|| uncovered("later", chains[0].first_time.saturating_add(999)))?;
-        let mut plan = self
-            .plan_last(&chains[at], |part| part.time <= wanted)
-            .await?;
-        let before = plan.parts[plan.records_part].clone();
+        let fetched = self.fetched;
+        let (before, _) = &fetched.parts[self.records_part];
         if wanted <= before.until {
-            (plan.time, plan.records_time) = (Some(wanted), wanted);
-            return Ok(plan);
+            (self.time, self.records_time) = (Some(wanted), wanted);
+            return Ok(self);
         }
-        // `wanted` lies between two parts. The later one is the next increment, or else the full
-        // backup of the next chain.
-        let (chain, next, next_plan) =
-            match (plan.parts.get(plan.records_part + 1), chains.get(at + 1)) {
-                (Some(next), _) => (plan.chain, next.clone(), None),
-                (None, Some(chain)) => {
-                    let full = self.plan_last(chain, |_| false).await?;
-                    (chain, full.parts[0].clone(), Some(full))
-                }
-                (None, None) => return Err(uncovered("earlier", before.until)),
-            };
+        // The later part is the next increment, or else the full backup of the next chain.
+        let ((next, contents), next_plan) = match fetched.parts.get(self.records_part + 1) {
+            Some(next) => (next, None),
+            None => {
+                fetched.check_complete()?;
+                let full = next_chain()?.ok_or_else(|| uncovered("earlier", before.until))?;
+                (&full.fetched.parts[0], Some(full))
+            }
+        };
         let (mut time, mut revision) = (wanted, before.revision);
         if next.revision != revision {
             time = before.until;
-            self.download(chain, &next).await?.read(|item| {
+            contents.items(|item| {
                 if let Some(mark) = item.mark.filter(|mark| mark.from <= wanted) {
                     (time, revision) = (mark.to.min(wanted), mark.revision);
                 }
@@ -328,49 +485,37 @@ impl Recovery {
         }
         // Rows after the end of a chain are only in the next chain, which may have compacted them.
         if revision != before.revision {
-            plan = next_plan.unwrap_or(plan);
+            self = next_plan.unwrap_or(self);
         }
-        if revision < plan.chain.first_revision {
+        if revision < self.chain.first_revision {
             return Err(uncovered("earlier", before.until));
         }
-        (plan.time, plan.revision) = (Some(time), revision);
-        Ok(plan)
+        (self.time, self.revision) = (Some(time), revision);
+        Ok(self)
     }
 
-    /// Downloads the parts from the full backup up to the last one that `plan` needs.
-    async fn download_all<'a>(
-        &self,
-        plan: &'a RestorePlan<'_>,
-    ) -> Result<Vec<(&'a Part, Download)>, ArchiveError> {
-        let last = plan
-            .parts
+    /// The parts from the full backup up to the last one that is needed.
+    fn files(&self) -> Result<&'a [(Part, Download)], ArchiveError> {
+        let parts = &self.fetched.parts;
+        let Some(last) = parts
             .iter()
-            .position(|part| part.revision >= plan.revision);
-        let last =
-            last.ok_or_else(|| not_found(format!("no backup has revision {}", plan.revision)))?;
-        let download = |part| async move { Ok((part, self.download(plan.chain, part).await?)) };
-        let downloads = stream::iter(&plan.parts[..=last.max(plan.records_part)]).map(download);
-        downloads.buffered(DOWNLOADS_IN_FLIGHT).try_collect().await
-    }
-
-    async fn download(&self, chain: &Chain, part: &Part) -> Result<Download, ArchiveError> {
-        download_part(&self.archive, chain, part, &self.directory).await
+            .position(|(part, _)| part.revision >= self.revision)
+        else {
+            self.fetched.check_complete()?;
+            return Err(not_found(format!(
+                "no backup has revision {}",
+                self.revision
+            )));
+        };
+        Ok(&parts[..=last.max(self.records_part)])
     }
 }
 
-/// Downloads a file of a chain to a temporary file in `directory`.
-pub(crate) async fn download_part(
-    archive: &Archive,
-    chain: &Chain,
-    part: &Part,
-    directory: &Path,
-) -> Result<Download, ArchiveError> {
-    let (file, path) = NamedTempFile::new_in(directory)?.into_parts();
-    let mut file = TemporaryFile::new(file)?;
-    archive
-        .download(&chain.directory, &part.object, &mut file)
-        .await?;
-    Ok(Download(file.close(|file| ClosedFile::new(file, path))?))
+fn uncovered(side: &str, time: Stamp) -> ArchiveError {
+    let time = time_text(time);
+    not_found(format!(
+        "no backup covers that second; the nearest {side} state is of {time}"
+    ))
 }
 
 fn not_found(text: impl Into<String>) -> ArchiveError {

@@ -28,30 +28,24 @@ impl Chain {
         slot(time_ms) > slot(started_at_ms + interval_ms / 2) || was_clock_set_back
     }
 
-    /// The tenant id, revisions and hashes that identify the chain's state. `None` unless the chain
-    /// is an intact full backup without increments.
-    fn single_state(&self) -> Option<(u32, [i64; 2], [u64; 2])> {
+    /// The tenant id, revisions and hash that identify the chain's state. `None` unless the chain is
+    /// an intact full backup without increments.
+    fn single_state(&self) -> Option<(u32, [i64; 2], u64)> {
         let Part {
             revision,
             compacted,
-            last_row_hash,
             records_hash,
             ..
         } = self.last;
-        let has_increments = self.index.is_some() || !self.earlier.is_empty();
-        (!has_increments && !self.is_damaged && !self.is_interrupted).then_some((
-            self.tenant_id,
-            [revision, compacted],
-            [last_row_hash, records_hash],
-        ))
+        let is_single = self.increments == 0 && !self.is_damaged && !self.is_interrupted;
+        is_single.then_some((self.tenant_id, [revision, compacted], records_hash))
     }
 }
 
 impl History {
     /// Appends a chain. If the two previous chains are full backups of the same state, the earlier
-    /// one is dropped, and the later one also covers its time. Otherwise the manifest, which is
-    /// written in every round, would list a chain for each idle tenant and each day of the
-    /// retention.
+    /// one is dropped, and the later one also covers its time. Otherwise each checkpoint would
+    /// list a chain for each idle tenant and each day of the retention.
     pub(crate) fn add_chain(&mut self, chain: Chain) {
         if let [before @ .., earlier, later] = &mut self.chains[..]
             && earlier.single_state().is_some()
@@ -59,7 +53,7 @@ impl History {
             // A full backup has the marks of the revisions since the chain before it.
             && before.last().is_none_or(|it| it.last.revision == earlier.last.revision)
         {
-            (later.first_time, later.last.time) = (earlier.first_time, earlier.last.time);
+            (later.first_time, later.full.time) = (earlier.first_time, earlier.full.time);
             self.chains.remove(self.chains.len() - 2);
         }
         self.chains.push(chain);

@@ -1,12 +1,15 @@
 //! Deletes the backups that are no longer needed: first from the manifest, then from the store.
 
 use crate::continuous::clock::Stamp;
-use crate::continuous::manifest::{MANIFESTS_KEPT, REGISTRY, manifest_directory, numbered_name};
+use crate::continuous::fetch::merged;
+use crate::continuous::manifest::REGISTRY;
+use crate::continuous::stream::{OBJECTS_PER_DIRECTORY, PREFIX, object_name, stream_directory};
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest};
+use futures::TryStreamExt;
 use std::time::Duration;
 
-/// After this many refused deletions, the later manifests are taken to be locked, too.
-const REFUSED_MANIFESTS_MAX: usize = 8;
+/// After this many refused deletions, a cleanup takes the other objects to be locked, too.
+const REFUSALS_MAX: usize = 64;
 
 /// What is kept of each tenant. A chain is deleted only if neither rule needs it.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +24,8 @@ pub struct Retention {
 impl Retention {
     pub(crate) fn expire(self, manifest: &mut Manifest) {
         let cutoff = manifest.time_before(self.age);
+        let expired = manifest.milestones.iter().rposition(|it| it.time < cutoff);
+        manifest.milestones.drain(..expired.unwrap_or(0));
         manifest.histories.retain(|_, history| {
             history
                 .chains
@@ -42,7 +47,7 @@ impl Retention {
 /// The directory of a chain that the leader of `term` begins.
 pub(crate) fn chain_directory(timeline: &str, uid: &str, term: u64, time: Stamp) -> String {
     format!(
-        "{timeline}/{uid}/{term}-{time}-{:08x}",
+        "{PREFIX}/{timeline}/files/{uid}/{term}-{time}-{:08x}",
         rand::random::<u32>()
     )
 }
@@ -54,72 +59,90 @@ fn is_hex(name: &str, digits: usize) -> bool {
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// The deletions of one cleanup. A refused one does not stop the others.
+struct Deletions<'a> {
+    archive: &'a Archive,
+    refusals: Vec<ArchiveError>,
+}
+
+impl Deletions<'_> {
+    async fn delete(&mut self, name: &str) -> Result<(), ArchiveError> {
+        self.refusals.extend(self.archive.delete(name).await.err());
+        if self.refusals.len() < REFUSALS_MAX {
+            return Ok(());
+        }
+        Err(self.refusals.swap_remove(0))
+    }
+}
+
+impl Manifest {
+    /// Whether a file belongs to a chain that began before `cutoff`, and that this manifest lacks.
+    /// Names that no leader generates stay.
+    fn has_dropped(&self, name: &str, cutoff: Stamp) -> Option<bool> {
+        let (directory, file) = name.rsplit_once('/')?;
+        let [_, _, _, uid, chain] = directory.split('/').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let [term, time, random] = chain.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let chains = self.histories.get(uid).map(|history| &history.chains);
+        // Chains of a later leader, or after the newest one, may be in the next manifest.
+        let newest = chains.map_or(cutoff, |all| all.last().map_or(0, |last| last.first_time));
+        Some(
+            (uid == REGISTRY || is_hex(uid, 32))
+                && is_hex(file, 16)
+                && is_hex(random, 8)
+                && term.parse::<u64>().ok()? <= self.term
+                && time.parse::<u64>().ok()? < cutoff.min(newest)
+                && !chains
+                    .into_iter()
+                    .flatten()
+                    .any(|it| it.directory == directory),
+        )
+    }
+}
+
 impl Archive {
-    /// Deletes the old manifests before the number `written` that the rounds could not delete.
-    /// Refusals are not errors, because a bucket with Object Lock refuses to delete recent objects.
-    /// A missing permission is reported when chains are deleted.
-    pub(crate) async fn delete_old_manifests(
-        &self,
-        timeline: &str,
-        written: u64,
-    ) -> Result<(), ArchiveError> {
-        let (directory, mut refusals) = (manifest_directory(timeline), 0);
-        let mut listed = self.list_numbered(&directory).await?;
-        listed.retain(|(number, _)| *number <= written);
-        for (number, _) in &listed[..listed.len().saturating_sub(MANIFESTS_KEPT)] {
-            refusals += usize::from(
-                self.delete(&numbered_name(&directory, *number))
-                    .await
-                    .is_err(),
-            );
-            if refusals == REFUSED_MANIFESTS_MAX {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    async fn delete_chain(&self, directory: &str) -> Result<(), ArchiveError> {
-        let files = self.list(directory).await?.files;
-        for file in files.keys().filter(|file| is_hex(file, 16)) {
-            self.delete(&format!("{directory}/{file}")).await?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the chains that began before the retention period, and that a written manifest
-    /// lacks. Names that no leader generates stay. A refused deletion does not stop those of other
-    /// chains.
-    pub(crate) async fn delete_unlisted(
+    /// Deletes the objects from before the retention period that a written manifest does not need.
+    pub(crate) async fn delete_expired(
         &self,
         timeline: &str,
         manifest: &Manifest,
         retention: Retention,
     ) -> Result<(), ArchiveError> {
-        let (cutoff, mut result) = (manifest.time_before(retention.age), Ok(()));
-        let mut uids = self.list(timeline).await?.directories;
-        uids.retain(|uid| uid == REGISTRY || is_hex(uid, 32));
-        for uid in uids {
-            let chains = manifest.histories.get(&uid).map(|history| &history.chains);
-            // Chains of a later leader, or after the newest one, may be in the next manifest.
-            let newest = chains.map_or(cutoff, |all| all.last().map_or(0, |last| last.first_time));
-            for name in self.list(&format!("{timeline}/{uid}")).await?.directories {
-                let directory = format!("{timeline}/{uid}/{name}");
-                if let [term, time, random] = name.split('-').collect::<Vec<_>>()[..]
-                    && let (Ok(term), Ok(time)) = (term.parse::<u64>(), time.parse::<u64>())
-                    && is_hex(random, 8)
-                    && term <= manifest.term
-                    && time < cutoff.min(newest)
-                    && !chains
-                        .into_iter()
-                        .flatten()
-                        .any(|chain| chain.directory == directory)
-                {
-                    result = result.and(self.delete_chain(&directory).await);
+        let cutoff = manifest.time_before(retention.age);
+        let mut deletions = Deletions {
+            archive: self,
+            refusals: Vec::new(),
+        };
+        let mut files = self.list_all(&format!("{PREFIX}/{timeline}/files"))?;
+        while let Some(name) = files.try_next().await? {
+            if manifest.has_dropped(&name, cutoff) == Some(true) {
+                deletions.delete(&name).await?;
+            }
+        }
+        let oldest = manifest.milestones.first().filter(|it| it.time < cutoff);
+        let (end, stream) = (oldest.map_or(0, |it| it.number), stream_directory(timeline));
+        let chains = manifest
+            .histories
+            .values()
+            .flat_map(|history| &history.chains);
+        let needed = merged(chains.map(Chain::stream));
+        for group in self.list(&stream).await?.directories {
+            if !group
+                .parse()
+                .is_ok_and(|group: u64| group <= end / OBJECTS_PER_DIRECTORY)
+            {
+                continue;
+            }
+            for (number, _) in self.list_numbered(&format!("{stream}/{group}")).await? {
+                if number < end && !needed.iter().any(|range| range.contains(&number)) {
+                    deletions.delete(&object_name(timeline, number)).await?;
                 }
             }
         }
-        result
+        deletions.refusals.into_iter().next().map_or(Ok(()), Err)
     }
 }
 

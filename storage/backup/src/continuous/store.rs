@@ -4,12 +4,13 @@ use crate::continuous::directory::{self, NewFile, blocking};
 use crate::continuous::manifest::Object;
 use crate::continuous::{ArchiveError, bucket, store_failure};
 use crate::file::encryption::{
-    CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, TAG_BYTES,
+    CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, ObjectKey, TAG_BYTES,
 };
 use crate::file::{Progress, ReadAt};
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
@@ -30,7 +31,7 @@ const PARTS_MAX: u64 = 9_000;
 /// A restore of many gigabytes must outlast a restart of the store.
 const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Manifests are read into memory. That of 100,000 idle tenants has a tenth of this.
+/// Messages are read into memory.
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// The first bytes of a message, with the version of the archive's format.
 const MAGIC: &[u8] = b"HFARCH02";
@@ -143,25 +144,25 @@ impl Archive {
         })
     }
 
-    /// The files directly below `directory` whose whole names sort after `offset`.
-    pub(crate) async fn list_after(
+    /// The numbers and sizes of the objects whose names have twelve digits, in ascending order.
+    pub(crate) async fn list_numbered(
         &self,
         directory: &str,
-        offset: &str,
-    ) -> Result<BTreeMap<String, ObjectMeta>, ArchiveError> {
-        let found = self
-            .store()?
-            .list_with_offset(Some(&directory.into()), &offset.into());
-        let named = |file: ObjectMeta| {
-            let (parent, name) = file.location.as_ref().rsplit_once('/')?;
-            Some(((parent == directory).then(|| name.to_owned())?, file))
-        };
-        Ok(found
-            .try_collect::<Vec<_>>()
-            .await?
-            .into_iter()
-            .filter_map(named)
+    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
+        let files = self.list(directory).await?.files.into_iter();
+        let numbered = files.filter(|(name, _)| name.len() == 12 && !name.starts_with('+'));
+        Ok(numbered
+            .filter_map(|(name, file)| Some((name.parse().ok()?, file.size)))
             .collect())
+    }
+
+    /// The names of all objects below a directory.
+    pub(crate) fn list_all(
+        &self,
+        directory: &str,
+    ) -> Result<BoxStream<'static, Result<String, ArchiveError>>, ArchiveError> {
+        let files = self.store()?.list(Some(&directory.into()));
+        Ok(files.map(|file| Ok(file?.location.into())).boxed())
     }
 
     /// Deletes an object, if it exists.
@@ -205,7 +206,7 @@ impl Archive {
         let mut parts = self.parts(&name, file)?;
         let store = self.store()?;
         if let Some(root) = self.path.clone() {
-            if !write_file(root, &name, &mut parts).await? {
+            if !write_file(root, &name, || (!parts.is_done()).then(|| parts.next())).await? {
                 return Err(ArchiveError::object(&name, "it exists already"));
             }
         } else {
@@ -247,14 +248,23 @@ impl Archive {
         let body = message.encode_to_vec();
         let bytes = [MAGIC, &message_hash(name, &body), &body].concat();
         let (mut parts, mut all) = (self.parts(name, &bytes)?, Vec::<Bytes>::new());
-        let store = self.store()?;
-        if let Some(root) = self.path.clone() {
-            return write_file(root, name, &mut parts).await;
-        }
         while !parts.is_done() {
             all.extend(parts.next()?);
         }
-        let (path, payload) = (name.into(), all.into_iter().collect());
+        self.create_object(name, all.into_iter().collect()).await
+    }
+
+    /// Writes these bytes as they are. Returns `false` if the name exists.
+    pub(crate) async fn create_object(
+        &self,
+        name: &str,
+        payload: PutPayload,
+    ) -> Result<bool, ArchiveError> {
+        let (store, path) = (self.store()?, name.into());
+        if let Some(root) = self.path.clone() {
+            let mut payload = Some(payload);
+            return write_file(root, name, || payload.take().map(Ok)).await;
+        }
         match store.put_opts(&path, payload, PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
@@ -303,7 +313,11 @@ impl Archive {
             if offset == 0 {
                 let found = Header::parse(&read);
                 header = found.as_ref().map_or(header, |found| found.bytes.len());
-                cipher = self.cipher_of(name, found).await?;
+                cipher = self
+                    .key_of(name, found)
+                    .await?
+                    .map(|key| key.cipher(name))
+                    .transpose()?;
                 if header > HEADER_BYTES && end < bytes {
                     // The wrapped key has displaced the end of the last chunk.
                     read.truncate(header + (REQUEST_CHUNKS - 1) * (CHUNK_BYTES + TAG_BYTES));
@@ -311,7 +325,6 @@ impl Archive {
                 }
             }
             offset = end;
-            self.downloaded.add(read.len());
             let Some(cipher) = &mut cipher else {
                 each(&read)?;
                 continue;
@@ -329,12 +342,20 @@ impl Archive {
     }
 
     /// Returns fewer bytes if the object ends earlier.
-    async fn read_range(&self, name: &str, start: u64, end: u64) -> Result<Vec<u8>, ArchiveError> {
+    pub(crate) async fn read_range(
+        &self,
+        name: &str,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<u8>, ArchiveError> {
         let (path, started_at) = (ObjectPath::from(name), Instant::now());
         let invalid = |reason: &str| ArchiveError::object(name, reason);
         loop {
             let error = match self.store()?.get_range(&path, start..end).await {
-                Ok(read) => return Ok(Vec::from(read)),
+                Ok(read) => {
+                    self.downloaded.add(read.len());
+                    return Ok(Vec::from(read));
+                }
                 Err(object_store::Error::NotFound { .. }) => return Err(invalid("it is missing")),
                 Err(error) => error,
             };
@@ -346,7 +367,7 @@ impl Archive {
                 .store()?
                 .head(&path)
                 .await
-                .is_ok_and(|found| found.size < end)
+                .is_ok_and(|found| found.size <= start)
             {
                 return Ok(Vec::new());
             }
@@ -357,20 +378,20 @@ impl Archive {
         }
     }
 
-    /// The cipher that decrypts an object. If a key is configured, plain objects are refused,
-    /// because anyone with write access to the store could forge them.
-    async fn cipher_of(
+    /// The key that decrypts an object. If a key is configured, plain objects are refused, because
+    /// anyone with write access to the store could forge them.
+    pub(crate) async fn key_of(
         &self,
         name: &str,
         header: Option<Header>,
-    ) -> Result<Option<Cipher>, ArchiveError> {
+    ) -> Result<Option<ObjectKey>, ArchiveError> {
         let opened = match (&self.key, header) {
             (Some(keys), Some(header)) if header.envelope().is_some() => {
-                let (keys, name) = (keys.clone(), name.to_owned());
-                let opening = tokio::task::spawn_blocking(move || keys.open(&name, &header.bytes));
+                let keys = keys.clone();
+                let opening = tokio::task::spawn_blocking(move || keys.object_key(&header));
                 opening.await.map_err(io::Error::other)?
             }
-            (Some(keys), Some(header)) => keys.open(name, &header.bytes),
+            (Some(keys), Some(header)) => keys.object_key(&header),
             (Some(_), None) => Err(KeyError::NotEncrypted),
             (None, Some(header)) => Err(header.missing_key()),
             (None, None) => return Ok(None),
@@ -383,7 +404,7 @@ impl Archive {
     }
 }
 
-fn message_hash(name: &str, body: &[u8]) -> Vec<u8> {
+pub(crate) fn message_hash(name: &str, body: &[u8]) -> Vec<u8> {
     let mut hash = digest::Context::new(&SHA256);
     hash.update(name.as_bytes());
     hash.update(body);
@@ -394,11 +415,10 @@ fn message_hash(name: &str, body: &[u8]) -> Vec<u8> {
 async fn write_file(
     root: PathBuf,
     name: &str,
-    parts: &mut UploadParts<'_>,
+    mut next_part: impl FnMut() -> Option<io::Result<PutPayload>>,
 ) -> Result<bool, ArchiveError> {
     let mut file = blocking(name, move |name| NewFile::create(&root, name)).await?;
-    while !parts.is_done() {
-        let part = parts.next()?;
+    while let Some(part) = next_part().transpose()? {
         file = blocking(name, move |_| file.append(&part)).await?;
     }
     blocking(name, move |_| file.finish()).await

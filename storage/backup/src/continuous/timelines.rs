@@ -1,12 +1,30 @@
 //! Chooses the timeline that a restore reads. Other timelines only say which one is the newest.
 
-use crate::continuous::clock::{time_text, unix_ms};
+use crate::continuous::clock::{Period, time_text, unix_ms};
 use crate::continuous::manifest::timeline_name;
-use crate::continuous::{Archive, ArchiveError, Manifest};
+use crate::continuous::stream::{PREFIX, ReadableManifest};
+use crate::continuous::{Archive, ArchiveError};
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Stands for all timelines of release 0.2.0.
+pub const OLD_BACKUPS: &str = "0.2.0";
+
 /// The manifest of each timeline, or why it cannot be read.
-pub(crate) struct Timelines(BTreeMap<String, Result<Manifest, ArchiveError>>);
+pub(crate) struct Timelines {
+    all: BTreeMap<String, Result<ReadableManifest, ArchiveError>>,
+    /// See [`Archive::old_backups_until`].
+    old_until_ms: Option<u64>,
+}
+
+/// All that is read of a manifest of release 0.2.0.
+#[derive(Message)]
+struct OldManifest {
+    #[prost(fixed64, tag = "2")]
+    cluster_id: u64,
+    #[prost(message, repeated, tag = "6")]
+    periods: Vec<Period>,
+}
 
 impl Archive {
     /// The ids of all timelines.
@@ -14,7 +32,55 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`].
     pub async fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
-        let mut names = self.list("").await?.directories;
+        self.timelines_in(PREFIX).await
+    }
+
+    /// Whether there are backups of this release, or of release 0.2.0.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn has_backups(&self) -> Result<bool, ArchiveError> {
+        Ok(!self.timelines().await?.is_empty() || !self.timelines_in("").await?.is_empty())
+    }
+
+    /// When release 0.2.0 last wrote its backups at this URL, in milliseconds since the epoch. It is
+    /// 0 if none of them can be read, as after their key was retired.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn old_backups_until(&self) -> Result<Option<u64>, ArchiveError> {
+        let until = |it: &OldManifest| it.periods.last().map_or(0, |last| unix_ms(last.to));
+        Ok(self.old_manifests().await?.iter().map(until).max())
+    }
+
+    /// Whether the key opens backups that release 0.2.0 has made of this cluster.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn has_old_backups_of(&self, cluster_id: u64) -> Result<bool, ArchiveError> {
+        let all = self.old_manifests().await?;
+        Ok(all.iter().any(|it| it.cluster_id == cluster_id))
+    }
+
+    /// The last manifests of each timeline of release 0.2.0. An unreadable one is empty.
+    async fn old_manifests(&self) -> Result<Vec<OldManifest>, ArchiveError> {
+        let mut all = Vec::new();
+        for id in self.timelines_in("").await? {
+            let directory = format!("{id}/manifest");
+            let listed = self.list_numbered(&directory).await?;
+            for (number, bytes) in listed.into_iter().rev().take(3) {
+                let name = format!("{directory}/{number:012}");
+                all.push(match self.read_message(&name, bytes).await {
+                    Err(ArchiveError::Object { .. }) => OldManifest::default(),
+                    manifest => manifest?,
+                });
+            }
+        }
+        Ok(all)
+    }
+
+    async fn timelines_in(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
+        let mut names = self.list(directory).await?.directories;
         names.retain(|name| {
             u128::from_str_radix(name, 16).is_ok_and(|id| timeline_name(id) == *name)
         });
@@ -22,7 +88,8 @@ impl Archive {
     }
 
     /// The timeline that was written last, and those that may be newer because they cannot be read.
-    /// A restore of any other timeline goes back to an earlier state.
+    /// [`OLD_BACKUPS`] is among them if those are newer. A restore of any other timeline goes back
+    /// to an earlier state.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -30,7 +97,7 @@ impl Archive {
         Ok(Timelines::read(self).await?.newest())
     }
 
-    /// The value of [`Manifest::ancestors`] for a child of `parent`. It is empty if that cannot be
+    /// The value of [`super::Manifest::ancestors`] for a child of `parent`. It is empty if that cannot be
     /// read.
     pub(crate) async fn ancestors_of(&self, parent: &str) -> Vec<String> {
         let (Ok(manifest), Ok(mut all)) = (self.manifest(parent).await, self.timelines().await)
@@ -47,29 +114,42 @@ impl Timelines {
     pub(crate) async fn read(archive: &Archive) -> Result<Timelines, ArchiveError> {
         let mut all = BTreeMap::new();
         for id in archive.timelines().await? {
-            match archive.manifest(&id).await {
+            match archive.readable_manifest(&id).await {
                 Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
                 manifest => all.insert(id, manifest),
             };
         }
-        Ok(Timelines(all))
+        let old_until_ms = archive.old_backups_until().await?;
+        Ok(Timelines { all, old_until_ms })
     }
 
-    /// The readable timeline that was written last.
+    /// The end and the id of the readable timeline that was written last.
+    fn last_end(&self) -> Option<(u64, &String)> {
+        let all = self.all.iter();
+        all.filter_map(|(id, it)| Some((unix_ms(it.as_ref().ok()?.manifest.time()), id)))
+            .max()
+    }
+
     fn last_written(&self) -> Option<&String> {
-        let times = self
-            .0
-            .iter()
-            .filter_map(|(id, manifest)| Some((unix_ms(manifest.as_ref().ok()?.time()), id)));
-        times.max().map(|(_, id)| id)
+        self.last_end().map(|(_, id)| id)
+    }
+
+    /// The end of release 0.2.0's backups, if they are the newest.
+    fn newer_old_backups(&self) -> Option<u64> {
+        let is_newer = |until: &u64| {
+            self.all.is_empty() || self.last_end().is_some_and(|(end, _)| end < *until)
+        };
+        self.old_until_ms.filter(is_newer)
     }
 
     /// The timelines that the one that was written last does not continue.
     fn unrelated(&self) -> BTreeSet<&String> {
-        let mut others = BTreeSet::from_iter(self.0.keys());
+        let mut others = BTreeSet::from_iter(self.all.keys());
         let mut lineage = Vec::from_iter(self.last_written());
         while let Some(id) = lineage.pop() {
-            if let (true, Some(Ok(manifest))) = (others.remove(id), self.0.get(id)) {
+            if let (true, Some(Ok(ReadableManifest { manifest, .. }))) =
+                (others.remove(id), self.all.get(id))
+            {
                 lineage.extend(manifest.ancestors.iter().chain([&manifest.parent]));
             }
         }
@@ -79,33 +159,49 @@ impl Timelines {
     /// See [`Archive::newest_timelines`].
     pub(crate) fn newest(&self) -> Vec<String> {
         let unrelated = self.unrelated().into_iter();
-        let unreadable = unrelated.filter(|id| self.0[*id].is_err());
-        unreadable.chain(self.last_written()).cloned().collect()
+        let unreadable = unrelated.filter(|id| self.all[*id].is_err());
+        let old = self.newer_old_backups().map(|_| OLD_BACKUPS.to_owned());
+        unreadable
+            .chain(self.last_written())
+            .cloned()
+            .chain(old)
+            .collect()
     }
 
     /// The timeline that is named. Without a name, the newest one, which must continue all others.
     pub(crate) fn choose(
         mut self,
         named: Option<&str>,
-    ) -> Result<(String, Manifest), ArchiveError> {
+    ) -> Result<(String, ReadableManifest), ArchiveError> {
+        if let Some(until) = self
+            .newer_old_backups()
+            .filter(|_| named.is_none() || self.all.is_empty())
+        {
+            let until = Some(format!(", until {}", time_text(until))).filter(|_| until > 0);
+            return Err(ArchiveError::NotFound(format!(
+                "the newest backups at --backup-url are those of Holdfast 0.2.0{}. Only that release reads them: restore with its holdfastctl, or name one of this release's timelines as --timeline",
+                until.unwrap_or_default()
+            )));
+        }
         let chosen = match named {
             Some(id) => Some(id.to_owned()),
-            None if self.0.len() == 1 => self.0.keys().next().cloned(),
+            None if self.all.len() == 1 => self.all.keys().next().cloned(),
             None if self.unrelated().is_empty() => self.last_written().cloned(),
             None => None,
         };
-        if let Some((id, manifest)) = chosen.and_then(|id| self.0.remove_entry(&id)) {
+        if let Some((id, manifest)) = chosen.and_then(|id| self.all.remove_entry(&id)) {
             return Ok((id, manifest?));
         }
-        let describe = |(id, manifest): (&String, &Result<Manifest, ArchiveError>)| match manifest {
-            Ok(it) => format!(
-                "\n{id} of cluster {:x} until {}",
-                it.cluster_id,
-                time_text(it.time())
-            ),
-            Err(error) => format!("\n{id}, which cannot be read: {error}"),
-        };
-        let choices: String = self.0.iter().map(describe).collect();
+        let describe =
+            |(id, manifest): (&String, &Result<ReadableManifest, ArchiveError>)| match manifest {
+                Ok(ReadableManifest { manifest: it, .. }) => format!(
+                    "\n{id} of cluster {:x} until {}",
+                    it.cluster_id,
+                    time_text(it.time())
+                ),
+                Err(error) => format!("\n{id}, which cannot be read: {error}"),
+            };
+        let choices: String = self.all.iter().map(describe).collect();
         Err(ArchiveError::NotFound(match named {
             _ if choices.is_empty() => "--backup-url has no backups".to_owned(),
             Some(_) => format!("give one of these as --timeline:{choices}"),

@@ -145,10 +145,19 @@ impl Key {
         ))
     }
 
-    fn cipher(&self, name: &str, salt: &[u8]) -> io::Result<Cipher> {
-        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0[..]);
+    fn for_object(&self, salt: &[u8]) -> ObjectKey {
+        ObjectKey(hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0[..]))
+    }
+}
+
+/// The secret of one object, from which each of its pieces gets a key by its name.
+pub(crate) struct ObjectKey(hkdf::Prk);
+
+impl ObjectKey {
+    pub(crate) fn cipher(&self, name: &str) -> io::Result<Cipher> {
         let info = [&MAGIC[..], name.as_bytes()];
-        let key = secret
+        let key = self
+            .0
             .expand(&info, &AES_256_GCM)
             .map_err(io::Error::other)?;
         Ok(Cipher {
@@ -266,16 +275,6 @@ impl KeySet {
         self.wrapping_service().map_or(Ok(()), KeyService::refresh)
     }
 
-    /// Like [`KeySet::refresh`], for a restore, which may encrypt its record with a key that it has
-    /// read.
-    ///
-    /// # Errors
-    /// There is no key to encrypt with.
-    pub fn refresh_or_reuse(&self) -> Result<(), ServiceError> {
-        self.wrapping_service()
-            .map_or(Ok(()), KeyService::refresh_or_reuse)
-    }
-
     /// The key that encrypts. Never waits for a service.
     ///
     /// # Errors
@@ -292,19 +291,25 @@ impl KeySet {
     /// # Errors
     /// As for [`KeySet::id`], or the system has no random numbers.
     pub fn seal(&self, name: &str) -> io::Result<(Vec<u8>, Cipher)> {
+        let (header, key) = self.new_object_key()?;
+        Ok((header, key.cipher(name)?))
+    }
+
+    /// Like [`KeySet::seal`], for an object with several pieces.
+    pub(crate) fn new_object_key(&self) -> io::Result<(Vec<u8>, ObjectKey)> {
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).map_err(io::Error::other)?;
         let Some(service) = self.wrapping_service() else {
             let header = [&MAGIC[..], &self.keys[0].id().0.to_be_bytes(), &salt].concat();
-            return Ok((header, self.keys[0].cipher(name, &salt)?));
+            return Ok((header, self.keys[0].for_object(&salt)));
         };
         let key = service.current().map_err(io::Error::other)?;
         let id = KeyId::of_envelope(&key.envelope).0.to_be_bytes();
         let length = (key.envelope.len() as u16).to_be_bytes();
         let header = [&WRAPPED_MAGIC[..], &id, &salt, &length, &key.envelope[..]].concat();
         // With the whole header as the salt, damage to the copy for the recovery key is noticed.
-        let cipher = Key(key.secret).cipher(name, &header)?;
-        Ok((header, cipher))
+        let key = Key(key.secret).for_object(&header);
+        Ok((header, key))
     }
 
     /// The cipher of an object, from its first bytes. May wait for a service.
@@ -313,15 +318,21 @@ impl KeySet {
     /// The object is not encrypted with one of these keys, or the service failed.
     pub fn open(&self, name: &str, start: &[u8]) -> Result<Cipher, KeyError> {
         let header = Header::parse(start).ok_or(KeyError::NotEncrypted)?;
+        self.object_key(&header)?
+            .cipher(name)
+            .map_err(KeyError::Derivation)
+    }
+
+    /// Like [`KeySet::open`], for an object with several pieces.
+    pub(crate) fn object_key(&self, header: &Header) -> Result<ObjectKey, KeyError> {
         let of_file = self.keys.iter().find(|key| key.id() == header.id);
-        let cipher = match (header.envelope(), &self.service, of_file) {
+        match (header.envelope(), &self.service, of_file) {
             (Some(envelope), Some(service), _) => {
-                Key(service.unwrap_key(envelope)?).cipher(name, &header.bytes)
+                Ok(Key(service.unwrap_key(envelope)?).for_object(&header.bytes))
             }
-            (None, _, Some(key)) => key.cipher(name, &header.bytes[HEADER_BYTES - SALT_BYTES..]),
-            _ => return Err(header.missing_key()),
-        };
-        cipher.map_err(KeyError::Derivation)
+            (None, _, Some(key)) => Ok(key.for_object(&header.bytes[HEADER_BYTES - SALT_BYTES..])),
+            _ => Err(header.missing_key()),
+        }
     }
 }
 

@@ -149,16 +149,6 @@ impl KeyService {
         Ok(secret)
     }
 
-    /// Like [`KeyService::refresh`], but falls back to the last key that was read. So a restore can
-    /// write its record with a recovery key, or without the permission to wrap.
-    pub(crate) fn refresh_or_reuse(&self) -> Result<(), ServiceError> {
-        self.refresh().or_else(|error| {
-            let read = self.cached.lock().front().cloned().ok_or(error)?;
-            *self.current.lock() = Ok(read);
-            Ok(())
-        })
-    }
-
     fn cache(&self, key: WrappedKey) {
         let mut cached = self.cached.lock();
         cached.truncate(CACHED_KEYS_MAX - 1);

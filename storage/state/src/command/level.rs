@@ -4,7 +4,9 @@
 use super::Command;
 use crate::{ImportStep, MoveStep, TenantChange};
 use holdfast_auth::AuthChange;
-use holdfast_storage::level::{OLDEST_LEVEL, TEST_LEVEL, TIMED_FORCED_ABORT_LEVEL, newest_level};
+use holdfast_storage::level::{
+    OLDEST_LEVEL, TEST_LEVEL, TIMED_FORCED_ABORT_LEVEL, TIMELINE_CLAIMS_LEVEL, newest_level,
+};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the
@@ -23,6 +25,9 @@ impl Command {
                 ..
             })
             | Command::Import(ImportStep::RaiseRevision(Some(_))) => TIMED_FORCED_ABORT_LEVEL,
+            Command::Tenant(TenantChange::BeginTimeline(timeline)) if timeline.has_claims() => {
+                TIMELINE_CLAIMS_LEVEL
+            }
             Command::Put(_)
             | Command::DeleteRange(_)
             | Command::Txn(_)

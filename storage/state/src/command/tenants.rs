@@ -26,6 +26,7 @@ const RESET: u8 = 11;
 const CREATE_WITH_OWNER: u8 = 12;
 const UPDATE: u8 = 13;
 const BEGIN_TIMELINE: u8 = 19;
+const CLAIM_TIMELINE: u8 = 20;
 
 const KEEP_OWNER: u8 = 0;
 const REMOVE_OWNER: u8 = 1;
@@ -64,9 +65,12 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             encode_move_step(step, out);
         }
         TenantChange::BeginTimeline(timeline) => {
-            out.put_u8(BEGIN_TIMELINE);
-            out.put_u128(timeline.id);
-            out.put_u128(timeline.parent);
+            out.put_u8(if timeline.has_claims() {
+                CLAIM_TIMELINE
+            } else {
+                BEGIN_TIMELINE
+            });
+            out.put_slice(&timeline.record().1);
         }
         TenantChange::Rename { name, new_name } => {
             out.put_u8(RENAME);
@@ -136,7 +140,15 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         BEGIN_TIMELINE => TenantChange::BeginTimeline(Timeline {
             id: take_uid(body)?.0,
             parent: take_uid(body)?.0,
+            claims: [0; 4],
         }),
+        CLAIM_TIMELINE => {
+            let (id, parent, mut claims) = (take_uid(body)?.0, take_uid(body)?.0, [0; 4]);
+            for claim in &mut claims {
+                *claim = u64::from_be_bytes(body.take_array()?);
+            }
+            TenantChange::BeginTimeline(Timeline { id, parent, claims })
+        }
         RENAME => TenantChange::Rename {
             name: take_text(body)?,
             new_name: take_text(body)?,

@@ -18,6 +18,9 @@ pub struct Timeline {
     pub id: u128,
     /// The timeline that its first state came from, or 0.
     pub parent: u128,
+    /// Random numbers that recent leaders have committed before their first upload. A cluster that
+    /// has the number of the last upload shares that leader's log. All are 0 below format level 3.
+    pub claims: [u64; 4],
 }
 
 impl Timeline {
@@ -28,23 +31,39 @@ impl Timeline {
     pub fn read(view: &StoreView) -> Result<Timeline, RestoreError> {
         match view.meta(&[TIMELINE])?.pop() {
             None => Ok(Timeline::default()),
-            Some((_, mut value)) if value.len() == 32 => Ok(Timeline {
+            Some((_, mut value)) if matches!(value.len(), 32 | 64) => Ok(Timeline {
                 id: value.get_u128(),
                 parent: value.get_u128(),
+                claims: [(); 4].map(|()| value.try_get_u64().unwrap_or(0)),
             }),
-            Some((key, _)) => Err(damaged(&key, "its length is not 32 bytes")),
+            Some((key, _)) => Err(damaged(&key, "its length is neither 32 nor 64 bytes")),
         }
     }
 
     /// A timeline that branches off this one, and has no id yet.
     pub fn child(self) -> Timeline {
         let parent = if self.id == 0 { self.parent } else { self.id };
-        Timeline { id: 0, parent }
+        Timeline::child_of(parent)
+    }
+
+    /// A timeline that branches off the one with this id, and has no id yet.
+    pub fn child_of(parent: u128) -> Timeline {
+        Timeline {
+            parent,
+            ..Timeline::default()
+        }
+    }
+
+    pub(crate) fn has_claims(&self) -> bool {
+        self.claims != [0; 4]
     }
 
     /// Its state record.
     pub fn record(self) -> (Bytes, Bytes) {
-        let value = [self.id, self.parent].map(u128::to_be_bytes).concat();
+        let mut value = [self.id, self.parent].map(u128::to_be_bytes).concat();
+        if self.has_claims() {
+            value.extend(self.claims.map(u64::to_be_bytes).concat());
+        }
         (Bytes::from_static(&[TIMELINE]), value.into())
     }
 

@@ -170,8 +170,12 @@ impl Bucket {
         else {
             return (200, String::new(), object.clone());
         };
-        let header = format!("content-range: bytes {first}-{last}/{}\r\n", object.len());
         let [first, last]: [usize; 2] = [first, last].map(|text| text.parse().unwrap());
+        if first >= object.len() {
+            return refusal(416, "InvalidRange");
+        }
+        let last = last.min(object.len() - 1);
+        let header = format!("content-range: bytes {first}-{last}/{}\r\n", object.len());
         (206, header, object[first..=last].to_vec())
     }
 

@@ -2,12 +2,11 @@
 
 use super::world::World;
 use super::{UID, backed_up, write};
-use crate::continuous::manifest::timeline_name;
 use std::fs;
 use std::path::PathBuf;
 
 fn timeline(world: &World) -> PathBuf {
-    world.folder.path().join(timeline_name(world.timeline().id))
+    world.path_of(world.timeline().id)
 }
 
 const OBJECT: &str = "0123456789abcdef";
@@ -49,7 +48,7 @@ async fn the_retention_deletes_only_generated_names() {
         format!("{UID}/0-0-a/{OBJECT}"),
         format!("other/0-0-0000000a/{OBJECT}"),
     ]
-    .map(|name| timeline(&world).join(name));
+    .map(|name| timeline(&world).join("files").join(name));
     for file in &files {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "").unwrap();
@@ -62,11 +61,13 @@ async fn the_retention_deletes_only_generated_names() {
 }
 
 #[tokio::test]
-async fn the_last_manifest_number_begins_another_timeline() {
-    for junk in ["999999999998", "999999999999"] {
+async fn a_stray_object_with_a_high_number_begins_another_timeline() {
+    for number in [999_999_999_998, 999_999_999_999] {
         let mut world = backed_up().await;
-        let first = world.timeline().id;
-        fs::write(timeline(&world).join("manifest").join(junk), "x").unwrap();
+        let (first, stray) = (world.timeline().id, world.stream_object(number));
+        fs::create_dir_all(stray.parent().unwrap()).unwrap();
+        fs::write(stray, "x").unwrap();
+        world.elect();
         for _ in 0..3 {
             write(&world).await;
             world.round_within(u64::MAX).await;
@@ -78,10 +79,11 @@ async fn the_last_manifest_number_begins_another_timeline() {
 }
 
 #[tokio::test]
-async fn an_emptied_archive_is_filled_in_the_next_round() {
+async fn an_emptied_archive_is_filled_again() {
     let mut world = backed_up().await;
     fs::remove_dir_all(timeline(&world)).unwrap();
     write(&world).await;
+    assert!(!world.round_within(u64::MAX).await);
     world.round().await;
     world.assert_current().await;
     assert_eq!(world.group.lock().failures, 1);
@@ -108,7 +110,7 @@ async fn a_new_leader_finds_a_damaged_chain_and_does_not_count_it() {
     let mut world = backed_up().await;
     write(&world).await;
     world.round().await;
-    let chains = timeline(&world).join(UID.to_string());
+    let chains = timeline(&world).join("files").join(UID.to_string());
     fs::remove_dir_all(&chains).unwrap();
     world.elect();
     world.round().await;

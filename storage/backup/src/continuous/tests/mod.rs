@@ -3,6 +3,7 @@
 mod faults;
 mod model;
 mod quarantine;
+mod stream;
 mod upkeep;
 mod world;
 mod year;
@@ -12,7 +13,7 @@ use holdfast_auth::AuthChange;
 use holdfast_state::{Command, ImportStep, RollbackPart, RollbackStep, TenantUid};
 use holdfast_storage::{Change, TenantId};
 use std::time::Duration;
-use world::{State, World};
+use world::{State, World, recover};
 
 const ACME: TenantId = TenantId(2);
 const UID: TenantUid = TenantUid(0xac);
@@ -47,8 +48,9 @@ async fn revision_at(world: &World, target: Target) -> Result<i64, String> {
 }
 
 async fn chains(world: &World) -> usize {
-    let manifest = world.open(world.timeline().id).await.unwrap().manifest;
-    manifest.histories[&UID.to_string()].chains.len()
+    world.manifest().await.histories[&UID.to_string()]
+        .chains
+        .len()
 }
 
 /// The contents of the members' stores, and their applied index.
@@ -80,12 +82,8 @@ async fn the_seconds_of_an_outage_survive_a_leader_change_and_are_refused_after_
     world.restart();
     write(&world).await;
     world.round().await;
-    assert!(
-        revision_at(&world, second)
-            .await
-            .unwrap_err()
-            .contains("no backup covers")
-    );
+    let refusal = revision_at(&world, second).await.unwrap_err();
+    assert!(refusal.contains("does not cover that second"), "{refusal}");
     assert_eq!(
         revision_at(&world, Target::Revision(revision)).await,
         Ok(revision)
@@ -172,7 +170,7 @@ async fn increments_repeat_no_roles_and_compactions_force_no_full_backup() {
         world.apply(ACME, &Command::LeaseGrant { id, ttl: 99 });
         world.round().await;
     }
-    assert!(world.group.lock().uploaded_bytes < with_roles / 4);
+    assert!(world.group.lock().uploaded_bytes < with_roles / 2);
     assert_eq!(chains(&world).await, 1);
     assert_eq!(revision_at(&world, Target::Revision(40)).await, Ok(40));
     world.assert_current().await;
@@ -217,12 +215,12 @@ async fn a_rollback_begins_a_chain_and_its_steps_are_not_backed_up() {
 }
 
 #[tokio::test]
-async fn a_former_leader_cannot_replace_the_manifest() {
+async fn a_former_leader_cannot_write_to_the_stream() {
     let mut world = backed_up().await;
     let ((former, term), mut state) = (world.uploader(), world.leader.take());
     world.elect();
-    // These also delete the manifest with the former leader's next number.
-    for _ in 0..5 {
+    // These also delete the object with the former leader's next number.
+    for _ in 0..40 {
         write(&world).await;
         world.round().await;
     }
@@ -245,12 +243,7 @@ async fn a_cluster_on_old_disks_begins_another_timeline() {
     world.round().await;
     world.assert_current().await;
     assert_eq!(world.timeline().parent, first);
-    let kept = world
-        .open(first)
-        .await
-        .unwrap()
-        .recover(UID, Target::Newest)
-        .await;
+    let kept = recover(&world.open(first).await.unwrap(), UID, Target::Newest).await;
     assert_eq!(State::of(&kept.unwrap()).revision, revision);
 }
 
@@ -285,6 +278,7 @@ async fn a_timeline_is_the_default_until_it_has_a_sibling() {
     world.round().await;
     for has_sibling in [false, true] {
         world.start_on_disks(contents.clone(), index);
+        world.advance();
         world.round().await;
         let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
         let own = crate::continuous::manifest::timeline_name(world.timeline().id);
@@ -310,8 +304,10 @@ async fn the_newest_timeline_is_chosen_although_its_ancestors_cannot_be_read() {
     }
     assert!(!world.open(earlier[1]).await.unwrap().is_newest);
     for id in earlier {
-        let directory = world.folder.path().join(format!("{id:032x}/manifest"));
-        std::fs::write(directory.join("000000009999"), "in cold storage").unwrap();
+        let directory = world.path_of(id).join("stream/000000000000");
+        for object in directory.read_dir().unwrap() {
+            std::fs::write(object.unwrap().path(), "in cold storage").unwrap();
+        }
     }
     let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
     assert!(opened.unwrap().is_newest);

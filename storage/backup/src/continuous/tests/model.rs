@@ -1,7 +1,7 @@
 //! Generates random histories and damage, and compares every restore with the states that the
 //! tenants really had.
 
-use super::world::{State, World, rows_of};
+use super::world::{State, World, recover, rows_of};
 use crate::continuous::{ArchiveError, Recovered, Target};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -171,7 +171,7 @@ impl Model {
         let (registry, _) = recovery.registry(Target::Newest).await?;
         let (mut rows, mut records) = (Vec::new(), registry.to_records());
         for (id, record) in registry.iter() {
-            let mut one = recovery.recover(record.uid, Target::Newest).await?;
+            let mut one = recover(&recovery, record.uid, Target::Newest).await?;
             rows.extend(rows_of(&one).into_iter().map(|row| Change::PutRow(id, row)));
             let contents = &mut one.backup.contents;
             contents.continue_at(raised_revision(
@@ -180,7 +180,7 @@ impl Model {
             ));
             records.extend(contents.records.encode(id));
         }
-        records.push(Timeline { id: 0, parent }.record());
+        records.push(Timeline::child_of(parent).record());
         rows.extend(
             records
                 .into_iter()
@@ -202,7 +202,7 @@ impl Model {
         all.sort_by_key(|object| object.last_modified);
         let of_cluster = all
             .iter()
-            .filter(|object| object.location.as_ref().starts_with(&own));
+            .filter(|object| object.location.as_ref().contains(&own));
         let victim = of_cluster.choose(&mut self.random).unwrap();
         // Choose the object of the most similar size, so that a size check cannot detect a swap.
         let others = all.iter().filter(|other| other.location != victim.location);
@@ -243,11 +243,13 @@ impl Model {
             None => store.delete(&victim.location).await.unwrap(),
         }
         self.damaged.push(victim.location.to_string());
-        if victim.location.as_ref().contains("manifest") {
+        if victim.location.as_ref().contains("stream") {
             // An older manifest may not know of a clock step.
             self.life().reported.clear();
         }
         self.check().await;
+        // If its last object is gone, the leader begins again from what the stream has.
+        assert!(self.round(u64::MAX).await || self.round(u64::MAX).await);
         self.world.leader.as_mut().unwrap().verifier = Default::default();
         assert!(self.round(u64::MAX).await && self.round(u64::MAX).await);
         self.world.assert_current().await;
@@ -255,7 +257,7 @@ impl Model {
 
     /// Panics unless the backup does not exist, or the injected damage explains the error.
     fn assert_explained(&self, error: &ArchiveError) {
-        let is_rolled_back = self.damaged.iter().any(|name| name.contains("manifest"));
+        let is_rolled_back = self.damaged.iter().any(|name| name.contains("stream"));
         match error {
             ArchiveError::NotFound(_) => {}
             ArchiveError::Object { name, .. } if self.damaged.contains(name) => {}
@@ -291,7 +293,7 @@ impl Model {
                 Target::Second(time_ms / 1_000),
                 Target::Revision(state.revision),
             ] {
-                match recovery.recover(TenantUid(*uid), target).await {
+                match recover(&recovery, TenantUid(*uid), target).await {
                     Ok(recovered) => {
                         life.assert_had(*uid, target, &recovered);
                         self.restored_seconds += usize::from(matches!(target, Target::Second(_)));

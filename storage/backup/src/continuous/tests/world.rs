@@ -1,9 +1,11 @@
 //! A cluster without raft: the real state machine, two uploaders, and a clock that the test moves.
 
+use crate::continuous::manifest::timeline_name;
+use crate::continuous::stream::{PREFIX, object_name};
 use crate::continuous::uploader::Leader;
 use crate::continuous::{
-    Archive, ArchiveError, BackupHealth, Member, Recovered, Recovery, Retention, Target, Uploader,
-    UploaderOptions,
+    Archive, ArchiveError, BackupHealth, Manifest, Member, Recovered, Recovery, Retention, Target,
+    Uploader, UploaderOptions,
 };
 use crate::file::encryption::KeySet;
 use crate::file::{BackupError, Progress};
@@ -22,6 +24,7 @@ use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +55,15 @@ impl State {
     }
 }
 
+/// Restores one tenant.
+pub(super) async fn recover(
+    recovery: &Recovery,
+    uid: TenantUid,
+    target: Target,
+) -> Result<Recovered, ArchiveError> {
+    recovery.recover(uid, &recovery.download(&[uid], target).await?)
+}
+
 pub(super) fn rows_of(recovered: &Recovered) -> Vec<Row> {
     let mut rows = Vec::new();
     let each = |row| {
@@ -70,6 +82,8 @@ pub(super) struct Group {
     pub(super) machine: Machine,
     /// Member `term % 2` leads.
     pub(super) term: u64,
+    /// The term of each entry of the log, by its index.
+    log: BTreeMap<u64, u64>,
     pub(super) time_ms: u64,
     pub(super) monotonic_ms: u64,
     pub(super) uploaded_bytes: u64,
@@ -84,6 +98,7 @@ impl Group {
             index: self.machine.position().index + 1,
             term: self.term,
         };
+        self.log.insert(position.index, position.term);
         self.machine
             .apply(position, entry.into(), Millis(0), &mut outcomes)
             .unwrap();
@@ -107,6 +122,9 @@ impl Member for TestMember {
         assert!(self.0.lock().apply(TenantId::DEFAULT, &command));
         self.linearize()
     }
+    fn term_at(&self, index: u64) -> Option<u64> {
+        self.0.lock().log.get(&index).copied()
+    }
     fn time_ms(&self) -> u64 {
         self.0.lock().time_ms
     }
@@ -122,11 +140,10 @@ impl Member for TestMember {
     fn report(&self, _: Option<BackupHealth>) {}
 }
 
-fn machine(contents: Vec<Change>, index: u64) -> Machine {
+fn machine(contents: Vec<Change>, position: LogPosition) -> Machine {
     let (store, _) = MemoryStore::default()
         .open(StoreOptions::default())
         .unwrap();
-    let position = LogPosition { index, term: 1 };
     store.stage(position, contents);
     let options = MachineOptions {
         quota_bytes: None,
@@ -159,8 +176,9 @@ impl World {
         let folder = tempfile::tempdir().unwrap();
         let local = LocalFileSystem::new_with_prefix(folder.path()).unwrap();
         let group = Group {
-            machine: machine(Vec::new(), 1),
+            machine: machine(Vec::new(), LogPosition { index: 1, term: 1 }),
             term: 1,
+            log: [(1, 1)].into(),
             time_ms: 1_800_000_000_000,
             monotonic_ms: 0,
             uploaded_bytes: 0,
@@ -215,9 +233,13 @@ impl World {
         Timeline::read(&self.tenants().store().view()).unwrap()
     }
 
-    /// Starts all members on other disks.
+    /// Starts all members on other disks, whose log ends at `index`.
     pub(super) fn start_on_disks(&mut self, contents: Vec<Change>, index: u64) {
-        self.group.lock().machine = machine(contents, index);
+        let mut group = self.group.lock();
+        group.log.split_off(&(index + 1));
+        let term = group.log[&index];
+        group.machine = machine(contents, LogPosition { index, term });
+        drop(group);
         self.restart();
     }
 
@@ -312,7 +334,15 @@ impl World {
     }
 
     pub(super) fn put(&self, tenant: TenantId, key: u8, value: u64, lease: i64) {
-        let (key, value) = (vec![b'a' + key].into(), value.to_string().into());
+        self.put_value(tenant, key, value.to_string().into(), lease);
+    }
+
+    pub(super) fn put_bytes(&self, tenant: TenantId, bytes: usize) {
+        self.put_value(tenant, 0, vec![7; bytes].into(), 0);
+    }
+
+    fn put_value(&self, tenant: TenantId, key: u8, value: Bytes, lease: i64) {
+        let key = vec![b'a' + key].into();
         self.apply(
             tenant,
             &Command::Put(Put {
@@ -361,7 +391,7 @@ impl World {
     }
 
     pub(super) async fn open(&self, timeline: u128) -> Result<Recovery, ArchiveError> {
-        let name = crate::continuous::manifest::timeline_name(timeline);
+        let name = timeline_name(timeline);
         Recovery::open(self.archive(), Some(&name), self.folder.path().to_owned()).await
     }
 
@@ -370,10 +400,25 @@ impl World {
         uid: TenantUid,
         target: Target,
     ) -> Result<Recovered, ArchiveError> {
-        self.open(self.timeline().id)
-            .await?
-            .recover(uid, target)
-            .await
+        recover(&self.open(self.timeline().id).await?, uid, target).await
+    }
+
+    /// The path of a timeline in a directory archive.
+    pub(super) fn path_of(&self, timeline: u128) -> PathBuf {
+        self.folder
+            .path()
+            .join(PREFIX)
+            .join(timeline_name(timeline))
+    }
+
+    /// The path of an object of the present timeline's stream.
+    pub(super) fn stream_object(&self, number: u64) -> PathBuf {
+        let name = object_name(&timeline_name(self.timeline().id), number);
+        self.folder.path().join(name)
+    }
+
+    pub(super) async fn manifest(&self) -> Manifest {
+        self.open(self.timeline().id).await.unwrap().manifest
     }
 
     /// Asserts that the newest backup has the present state of all tenants.
@@ -384,8 +429,11 @@ impl World {
             registry.to_records(),
             self.tenants().registry().to_records()
         );
-        for (uid, state) in self.states() {
-            let recovered = recovery.recover(TenantUid(uid), Target::Newest).await;
+        let states = self.states();
+        let all = Vec::from_iter(states.keys().copied().map(TenantUid));
+        let downloaded = recovery.download(&all, Target::Newest).await.unwrap();
+        for (uid, state) in states {
+            let recovered = recovery.recover(TenantUid(uid), &downloaded);
             assert_eq!(State::of(&recovered.unwrap()), state);
         }
     }

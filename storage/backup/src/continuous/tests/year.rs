@@ -245,8 +245,10 @@ impl Year {
         if recovery.registry(target).await.is_err() {
             lost.push(None);
         }
+        let all = Vec::from_iter(states.keys().copied().map(TenantUid));
+        let downloaded = recovery.download(&all, target).await.unwrap();
         for (uid, state) in states {
-            let recovered = recovery.recover(TenantUid(*uid), target).await;
+            let recovered = recovery.recover(TenantUid(*uid), &downloaded);
             if !recovered.is_ok_and(|recovered| State::of(&recovered) == *state) {
                 lost.push(Some(*uid));
             }

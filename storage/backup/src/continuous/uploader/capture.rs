@@ -10,8 +10,8 @@ use crate::file::TemporaryFile;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use holdfast_state::{StoredTenant, TenantRecord, TenantUid, registry_record_tenant};
+use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::{Revision, TenantId};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl BackupSource {
         // file.
         let (after, writer) = match saved.continues_after() {
             _ if is_full => (0, None),
-            Some(after) if self.continues(&view, last, &part)? => (after, saved.writer),
+            Some(after) if continues(last, &part) => (after, saved.writer),
             _ => return Ok(None),
         };
         let mut writer =
@@ -130,33 +130,10 @@ impl BackupSource {
             until: time,
             revision: stored.revision,
             compacted: stored.compacted,
-            last_row_hash: self.last_row_hash(view, stored.revision)?,
             records_hash: last.records_hash,
             is_importing: stored.is_importing,
             ..Part::default()
         })
-    }
-
-    /// Whether `next` is a later state of the same history.
-    fn continues(&self, view: &StoreView, last: &Part, next: &Part) -> Result<bool, ArchiveError> {
-        // An import begins at revision 1, and its rows before the compaction are no history.
-        if last.is_importing != next.is_importing || (last.revision == 1 && next.compacted > 1) {
-            return Ok(false);
-        }
-        // A new leader compares the last row, because all members may have been started on old
-        // copies of their disks, and have written other rows under the same revisions.
-        Ok(
-            self.records.is_some()
-                || self.last_row_hash(view, last.revision)? == last.last_row_hash,
-        )
-    }
-
-    fn last_row_hash(&self, view: &StoreView, revision: i64) -> Result<u64, ArchiveError> {
-        let last = view
-            .scan(self.id, Revision::first(revision), revision)
-            .last()
-            .transpose()?;
-        Ok(last.map_or(0, |row| hash(&PartItem::of_row(row))))
     }
 
     /// Writes the state records that the chain lacks.
@@ -213,6 +190,12 @@ impl BackupSource {
             moves,
         })
     }
+}
+
+/// Whether an increment can lead from `last` to `next`. An import begins at revision 1, and its rows
+/// before the compaction are no history.
+fn continues(last: &Part, next: &Part) -> bool {
+    last.is_importing == next.is_importing && !(last.revision == 1 && next.compacted > 1)
 }
 
 fn hash(message: &impl Message) -> u64 {

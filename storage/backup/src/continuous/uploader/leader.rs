@@ -1,33 +1,34 @@
 //! The backup work of one leader in one term.
 //!
-//! In each *round*, the leader uploads the changes of all tenants, and then writes the next
-//! manifest. A manifest is created only if its number is unused, so a former leader cannot
-//! overwrite its successor's. Between rounds, it does the *upkeep*: it renews old chains by full
-//! backups, and verifies chains by reading them back.
+//! In each *round*, the leader collects the changes of all tenants, and writes them as the next
+//! object of the stream. Between rounds, it does the *upkeep*: it renews old chains by full backups,
+//! and verifies chains by reading them back.
 
 use super::leader_context::LeaderContext;
+use super::takeover::SUPERSEDED;
 use super::tenant::TenantBackup;
 use super::verification::Verifier;
 use super::{UpkeepStatus, Uploader};
 use crate::continuous::clock::{Stamp, unix_ms};
-use crate::continuous::manifest::{
-    MANIFESTS_KEPT, NUMBER_MAX, REGISTRY, manifest_directory, numbered_name, timeline_name,
-};
+use crate::continuous::manifest::{Milestone, REGISTRY, timeline_name};
+use crate::continuous::stream::{CHECKPOINT_OBJECTS, PREFIX, object_name};
 use crate::continuous::{ArchiveError, Chain, Manifest};
 use holdfast_state::{REGISTRY_ID, ServingState, Tenant, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
+use object_store::PutPayload;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Deletions of old manifests in a round, so that a backlog does not delay the next round.
-const DELETIONS_MAX: usize = 8;
 /// How often old chains are deleted, unless full backups are more frequent.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
-const SUPERSEDED: ArchiveError = ArchiveError::Conflict("another leader has written the manifest");
+/// The newest state needs all objects since the last checkpoint, so that must not become older
+/// than this, or than half the time between two full backups.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Whether this member's copy of the tenant is damaged or was reset, and must not be backed up.
 fn lacks_good_copy(tenant: &Tenant) -> bool {
@@ -37,12 +38,12 @@ fn lacks_good_copy(tenant: &Tenant) -> bool {
 /// The state of a leader that has read the manifest.
 pub(crate) struct Leader {
     shared: Arc<LeaderContext>,
-    /// The number of the newest manifest.
-    number: u64,
-    /// Whether the last attempt to write a manifest failed.
-    has_failed: bool,
-    /// Whether this leader has found its last manifest missing, and has not begun new chains yet.
-    has_lost_manifest: bool,
+    /// The manifest of the last object that this leader has written.
+    written: Option<Arc<Manifest>>,
+    /// The next object with its whole manifest, if the attempt to write it has failed.
+    unwritten: Option<(Arc<Manifest>, PutPayload)>,
+    /// The time of the last checkpoint.
+    checkpoint_time: Stamp,
     /// The backup state of each tenant, by UID. `None` while an upload task owns it.
     backups: HashMap<String, Option<TenantBackup>>,
     /// The UIDs of the tenants that the last round has left out, for lack of a good copy.
@@ -61,60 +62,6 @@ pub(crate) struct Leader {
 }
 
 impl Uploader {
-    /// The newest intact manifest among `listed`.
-    async fn intact_manifest(
-        &self,
-        directory: &str,
-        listed: &[(u64, u64)],
-    ) -> Result<Option<Manifest>, ArchiveError> {
-        for (number, bytes) in listed.iter().rev().take(MANIFESTS_KEPT + DELETIONS_MAX) {
-            match self
-                .archive
-                .read_message(&numbered_name(directory, *number), *bytes)
-                .await
-            {
-                Err(error @ ArchiveError::Object { .. }) => self.record_failure("all", &error),
-                other => return other.map(Some),
-            }
-        }
-        Ok(None)
-    }
-
-    /// The manifest that this member continues, with its number. `None` if it cannot read or extend
-    /// the timeline, or if that has a history that this cluster lacks.
-    async fn continued_manifest(
-        &self,
-        timeline: Timeline,
-        term: u64,
-    ) -> Result<Option<(u64, Manifest)>, ArchiveError> {
-        let directory = manifest_directory(&timeline_name(timeline.id));
-        let listed = self.archive.list_numbered(&directory).await?;
-        let Some((number, _)) = listed.last() else {
-            return Ok((timeline.id != 0).then(Default::default));
-        };
-        let manifest = self.intact_manifest(&directory, &listed).await?;
-        // The previous leader may have applied an entry before this member.
-        let confirmed = self.confirm_quorum().await;
-        let index = self.tenants.store().staged_position().index;
-        // A manifest that is ahead of this member's log or term belongs to another history, for
-        // example after all members were started on old disks.
-        let is_own = |found: &Manifest| {
-            found.index <= index && (found.term < term || found.writer == self.writer)
-        };
-        match manifest.filter(is_own) {
-            Some(_) if *number == NUMBER_MAX => {
-                let name = numbered_name(&directory, *number);
-                self.record_failure(
-                    "all",
-                    &ArchiveError::object(&name, "no manifest can follow this number"),
-                );
-                confirmed.map(|()| None)
-            }
-            Some(manifest) => Ok(Some((*number, manifest))),
-            None => confirmed.map(|()| None),
-        }
-    }
-
     fn cleanup_interval_ms(&self) -> u64 {
         CLEANUP_INTERVAL.min(self.options.full_interval).as_millis() as u64
     }
@@ -123,43 +70,20 @@ impl Uploader {
 impl Leader {
     /// Continues the cluster's timeline, or else begins a new one.
     pub(super) async fn new(uploader: &Arc<Uploader>, term: u64) -> Result<Leader, ArchiveError> {
-        let mut timeline = Timeline::read(&uploader.tenants.store().view())?;
-        let continued_manifest = uploader.continued_manifest(timeline, term).await?;
-        if continued_manifest.is_none() {
-            if uploader.member.leading_term() != Some(term) {
-                return Err(SUPERSEDED);
-            }
-            timeline = Timeline {
-                id: rand::random(),
-                ..timeline.child()
-            };
-            let committed = uploader.member.begin_timeline(term, timeline).await;
-            committed.map_err(ArchiveError::Cluster)?;
-            tracing::info!(
-                timeline = timeline_name(timeline.id),
-                "began a new timeline of backups"
-            );
-        }
-        let (number, mut manifest) = continued_manifest.unwrap_or_default();
+        let (timeline, manifest) = uploader.take_over(term).await?;
         uploader.tick();
         let alignment = uploader
             .clock
             .lock()
-            .align(manifest.periods.last(), manifest.index);
-        (manifest.writer, manifest.term) = (uploader.writer, term);
-        manifest.cluster_id = uploader.options.cluster_id;
-        if timeline.parent != 0 {
-            manifest.parent = timeline_name(timeline.parent);
-            if manifest.ancestors.is_empty() {
-                manifest.ancestors = uploader.archive.ancestors_of(&manifest.parent).await;
-            }
-        }
+            .align(manifest.periods.last(), manifest.log_index);
         let shared = LeaderContext {
             uploader: uploader.clone(),
-            timeline: timeline_name(timeline.id),
+            timeline,
             term,
             alignment,
-            inherited_index: manifest.index,
+            inherited_index: manifest.log_index,
+            sections: Mutex::default(),
+            needs_checkpoint: false.into(),
             manifest: Mutex::new(manifest),
             installed_at: uploader.tenants.installed_at(),
             replaced_at: Mutex::default(),
@@ -169,9 +93,9 @@ impl Leader {
             skipped: HashSet::new(),
             replacements: tenants.map(|it| (it.id, it.index.replacements())).collect(),
             shared: Arc::new(shared),
-            number,
-            has_failed: false,
-            has_lost_manifest: false,
+            written: None,
+            unwritten: None,
+            checkpoint_time: 0,
             backups: HashMap::new(),
             uploads: JoinSet::new(),
             renewals: Vec::new(),
@@ -188,23 +112,23 @@ impl Leader {
     /// Returns whether the manifest has all changes from before the call that this member can read.
     pub(super) async fn round(&mut self, upload_timeout: Duration) -> Result<bool, ArchiveError> {
         let shared = self.shared.clone();
-        shared.uploader.archive.create_directory(&shared.timeline)?;
+        shared
+            .uploader
+            .archive
+            .create_directory(&format!("{PREFIX}/{}", shared.timeline))?;
         if shared.is_outdated() {
             self.interrupt_repaired().await?;
             return Err(ArchiveError::Conflict(
                 "a snapshot or a repair has replaced rows",
             ));
         }
-        if self.has_failed {
+        if self.unwritten.is_some() {
             // First test whether the archive works again. That is cheaper than writing the files of
             // all tenants in vain.
-            self.write_manifest().await?;
+            self.write_object().await?;
         }
         let now = shared.now();
-        let mut written = self.upload(now, upload_timeout).await?;
-        if self.has_lost_manifest {
-            written = self.upload(now, upload_timeout).await?;
-        }
+        let written = self.upload(now, upload_timeout).await?;
         let mut present = written
             .histories
             .iter()
@@ -220,9 +144,8 @@ impl Leader {
         let now_ms = shared.uploader.member.monotonic_ms();
         if self.cleanups.is_empty() && now_ms >= self.cleanup_at_ms {
             self.cleanup_at_ms = now_ms + shared.uploader.cleanup_interval_ms();
-            let number = self.number;
             self.cleanups
-                .spawn(async move { shared.clean_up(written, number).await });
+                .spawn(async move { shared.clean_up(&written).await });
         }
         Ok(is_complete)
     }
@@ -238,7 +161,7 @@ impl Leader {
     }
 
     /// Queues the renewals and verifications that are due, and publishes what they have achieved.
-    fn plan_upkeep(&mut self, written: &Manifest) {
+    fn plan_upkeep(&mut self, written: &Arc<Manifest>) {
         let newest = written
             .present()
             .filter_map(|(uid, it)| Some((uid, it.chains.last()?)));
@@ -258,7 +181,7 @@ impl Leader {
     /// Only one renewal runs at a time, which leaves a permit for tenants that need a full backup
     /// at once.
     pub(super) fn poll_upkeep(&mut self) -> bool {
-        if self.has_failed || self.shared.is_outdated() {
+        if self.unwritten.is_some() || self.shared.is_outdated() {
             return false;
         }
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
@@ -322,12 +245,16 @@ impl Leader {
 
     /// Ends the chains of repaired tenants, whose quarantine may have been shorter than a round.
     async fn interrupt_repaired(&mut self) -> Result<(), ArchiveError> {
-        let (shared, tenants) = (&self.shared, &self.shared.uploader.tenants);
+        let shared = self.shared.clone();
+        let tenants = &shared.uploader.tenants;
         // A former leader may have received a snapshot, which replaces all tenants.
         if shared.uploader.member.leading_term() != Some(shared.term) {
             return Ok(());
         }
         self.uploads.shutdown().await;
+        if self.unwritten.is_some() {
+            self.write_object().await?;
+        }
         for tenant in tenants.all() {
             let before = self.replacements.get(&tenant.id).copied().unwrap_or(0);
             let uid = tenants.registry().get(tenant.id).map(|record| record.uid);
@@ -337,7 +264,7 @@ impl Leader {
                 shared.interrupt_chain(&uid.to_string());
             }
         }
-        self.write_manifest().await.map(drop)
+        self.write_object().await.map(drop)
     }
 
     /// Uploads the changes before `now`, and returns the manifest that it has written.
@@ -345,8 +272,7 @@ impl Leader {
         &mut self,
         now: Stamp,
         upload_timeout: Duration,
-    ) -> Result<Manifest, ArchiveError> {
-        self.has_lost_manifest = false;
+    ) -> Result<Arc<Manifest>, ArchiveError> {
         self.skipped.clear();
         let mut started = HashSet::new();
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
@@ -367,7 +293,8 @@ impl Leader {
             started.extend(self.start_upload(id, Some(uid), now));
         }
         self.wait_for_uploads(&mut started, upload_timeout).await;
-        self.write_manifest().await
+        self.shared.manifest.lock().round_time = now;
+        self.write_object().await
     }
 
     /// Records new, renamed and removed tenants, and returns the present ones.
@@ -493,70 +420,90 @@ impl Leader {
         *uploader.moves.lock() = (self.shared.term, moves);
     }
 
-    /// Writes the next manifest, unless another process has written one.
-    async fn write_manifest(&mut self) -> Result<Manifest, ArchiveError> {
-        self.has_failed = true;
+    /// Takes the sections and the manifest for the next object.
+    fn next_object(&mut self) -> Result<(Arc<Manifest>, PutPayload), ArchiveError> {
         let (shared, uploader) = (&self.shared, &self.shared.uploader);
-        let directory = manifest_directory(&shared.timeline);
-        let after = self
-            .number
-            .saturating_sub((MANIFESTS_KEPT + DELETIONS_MAX) as u64);
-        let listed = uploader
-            .archive
-            .list_numbered_after(&directory, after)
-            .await?;
-        // Later manifests need not be another leader's: an own request that timed out may have
-        // succeeded.
-        let later = &listed[listed.partition_point(|(number, _)| *number <= self.number)..];
-        let found = uploader.intact_manifest(&directory, later).await?;
-        let timeline = timeline_name(Timeline::read(&uploader.tenants.store().view())?.id);
-        if found.is_some_and(|found| found.writer != uploader.writer) || timeline != shared.timeline
-        {
-            return Err(SUPERSEDED);
-        }
-        if self.number > 0 && listed.iter().all(|(number, _)| *number != self.number) {
-            shared.abandon_chains(&numbered_name(&directory, self.number));
-            self.has_lost_manifest = true;
-        }
-        let manifest = {
-            let mut manifest = shared.manifest.lock();
-            let (mut periods, checked_at) = (manifest.periods.clone(), manifest.time());
-            uploader.clock.lock().extend(shared.alignment, &mut periods);
-            // The level is read after the clock, so it covers every state in this manifest.
-            manifest.record_level(stored_level(&uploader.tenants.store().view())?, checked_at);
-            manifest.periods = periods;
-            manifest.index = uploader.tenants.store().staged_position().index;
-            uploader.options.retention.expire(&mut manifest);
-            manifest.clone()
-        };
-        let number = later.last().map_or(self.number, |(number, _)| *number) + 1;
-        if number > NUMBER_MAX {
-            return Err(ArchiveError::Conflict(
-                "the timeline has no further numbers",
-            ));
-        }
-        if !uploader
-            .archive
-            .create(&numbered_name(&directory, number), &manifest)
-            .await?
-        {
-            return Err(SUPERSEDED);
-        }
-        (self.number, self.has_failed) = (number, false);
-        shared.record_complete_time(&manifest);
-        self.record_archived_moves(&manifest);
-        let old = listed.len().saturating_sub(MANIFESTS_KEPT - 1);
-        for (number, _) in &listed[..old.min(DELETIONS_MAX)] {
-            if let Err(error) = uploader
-                .archive
-                .delete(&numbered_name(&directory, *number))
-                .await
-            {
-                // A bucket may lock new objects. The cleanup tries again.
-                tracing::debug!(%error, "cannot delete an old manifest");
-                break;
+        let mut next = shared.manifest.lock();
+        let (mut periods, checked_at) = (next.periods.clone(), next.time());
+        uploader.clock.lock().extend(shared.alignment, &mut periods);
+        // The level is read after the clock, so it covers every state in this manifest.
+        next.record_level(stored_level(&uploader.tenants.store().view())?, checked_at);
+        next.periods = periods;
+        let position = uploader.tenants.store().staged_position();
+        (next.log_index, next.log_term) = (position.index, position.term);
+        uploader.options.retention.expire(&mut next);
+        let (number, time) = (next.number, next.time());
+        let age_max = CHECKPOINT_INTERVAL.min(uploader.options.full_interval / 2);
+        let previous = self.written.as_ref().filter(|written| {
+            number - written.checkpoint < CHECKPOINT_OBJECTS
+                && Duration::from_millis(time.abs_diff(self.checkpoint_time)) < age_max
+                && written
+                    .histories
+                    .keys()
+                    .all(|uid| next.histories.contains_key(uid))
+                && !shared.needs_checkpoint.swap(false, Relaxed)
+        });
+        if previous.is_none() {
+            (next.checkpoint, self.checkpoint_time) = (number, time);
+            let is_due =
+                |last: &Milestone| time.abs_diff(last.time) >= uploader.cleanup_interval_ms();
+            if next.milestones.last().is_none_or(is_due) {
+                next.milestones.push(Milestone { number, time });
             }
         }
+        let (manifest, (sections, _)) =
+            (next.clone(), std::mem::take(&mut *shared.sections.lock()));
+        next.number += 1;
+        drop(next);
+        let changes = previous.map(|previous| manifest.clone().changes_since(previous));
+        let name = object_name(&shared.timeline, number);
+        match uploader
+            .archive
+            .encode_object(&name, changes.as_ref().unwrap_or(&manifest), sections)
+        {
+            Ok(payload) => Ok((Arc::new(manifest), payload)),
+            Err(error) => {
+                uploader.record_failure("all", &error.into());
+                Err(ArchiveError::Conflict("the sections of a round are lost"))
+            }
+        }
+    }
+
+    /// Writes the next object of the stream, unless another process has written one. After a
+    /// conflict, the leader begins again from what the stream has.
+    async fn write_object(&mut self) -> Result<Arc<Manifest>, ArchiveError> {
+        let next = self
+            .unwritten
+            .take()
+            .map_or_else(|| self.next_object(), Ok)?;
+        let (manifest, payload) = self.unwritten.insert(next).clone();
+        let (shared, uploader) = (&self.shared, &self.shared.uploader);
+        if timeline_name(Timeline::read(&uploader.tenants.store().view())?.id) != shared.timeline {
+            return Err(SUPERSEDED);
+        }
+        // The previous object is gone if the archive was emptied, or if it has expired long after
+        // another leader took over.
+        if let Some(previous) = &self.written {
+            let name = object_name(&shared.timeline, previous.number);
+            match uploader.archive.read_piece(&name, 0..1).await {
+                Err(error @ ArchiveError::Object { .. }) => {
+                    uploader.record_failure("all", &error);
+                    return Err(SUPERSEDED);
+                }
+                read => read?,
+            };
+        }
+        let (name, bytes) = (
+            object_name(&shared.timeline, manifest.number),
+            payload.content_length(),
+        );
+        if !uploader.archive.create_object(&name, payload).await? {
+            return Err(SUPERSEDED);
+        }
+        uploader.member.record_upload(false, bytes as u64);
+        (self.written, self.unwritten) = (Some(manifest.clone()), None);
+        shared.record_complete_time(&manifest);
+        self.record_archived_moves(&manifest);
         Ok(manifest)
     }
 }

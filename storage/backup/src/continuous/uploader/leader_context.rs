@@ -2,10 +2,16 @@
 
 use super::Uploader;
 use crate::continuous::clock::{ClockAlignment, READING_INTERVAL_MS, Stamp, unix_ms};
-use crate::continuous::{ArchiveError, Manifest};
+use crate::continuous::stream::Section;
+use crate::continuous::{Manifest, Part};
 use parking_lot::Mutex;
+use prost::Message;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The sections of one object are in memory. Beyond this, increments get objects of their own.
+const SECTIONS_BYTES_MAX: usize = 32 << 20;
 
 /// What the tasks of a leader share.
 pub(super) struct LeaderContext {
@@ -13,8 +19,13 @@ pub(super) struct LeaderContext {
     pub(super) timeline: String,
     pub(super) term: u64,
     pub(super) alignment: ClockAlignment,
-    /// The next manifest. All its objects are uploaded.
+    /// The manifest of the next object of the stream.
     pub(super) manifest: Mutex<Manifest>,
+    /// The encoded sections of that object with their tenants' numbers, and their total size. They
+    /// change only while `manifest` is locked.
+    pub(super) sections: Mutex<(Vec<(u32, Vec<u8>)>, usize)>,
+    /// Whether the verification could not read the newest manifest.
+    pub(super) needs_checkpoint: AtomicBool,
     /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
     pub(super) replaced_at: Mutex<HashMap<String, Stamp>>,
     /// `Tenants::installed_at` when this leader began; see [`Self::is_outdated`].
@@ -67,26 +78,42 @@ impl LeaderContext {
         }
     }
 
-    /// Marks all newest chains as damaged. An archive that has lost a manifest may be empty.
-    pub(super) fn abandon_chains(&self, missing: &str) {
-        let error = ArchiveError::object(missing, "it is missing, so all tenants get full backups");
-        self.uploader.record_failure("all", &error);
-        for history in self.manifest.lock().histories.values_mut() {
-            if let Some(chain) = history.chains.last_mut() {
-                chain.is_damaged = true;
-            }
-        }
+    pub(super) fn has_room_for_section(&self) -> bool {
+        self.sections.lock().1 < SECTIONS_BYTES_MAX
     }
 
-    /// Deletes what the written manifest with this number no longer needs.
-    pub(super) async fn clean_up(&self, written: Manifest, number: u64) {
-        let (archive, retention) = (&self.uploader.archive, self.uploader.options.retention);
-        let chains = archive
-            .delete_unlisted(&self.timeline, &written, retention)
-            .await;
-        let manifests = archive.delete_old_manifests(&self.timeline, number).await;
-        if let Err(error) = chains.and(manifests) {
-            self.uploader.record_failure("all", &error);
+    /// Adds an increment of this size to the next object, and to the tenant's newest chain.
+    pub(super) fn append_section(&self, uid: &str, section: Section, bytes: u64) {
+        let (encoded, mut manifest) = (section.encode_to_vec(), self.manifest.lock());
+        let number = manifest.number;
+        let Some(chain) = manifest.newest_chain(uid) else {
+            return;
+        };
+        if chain.increments == 0 {
+            chain.stream_start = number;
         }
+        (chain.stream_end, chain.increments) = (number + 1, chain.increments + 1);
+        chain.bytes = chain.bytes.saturating_add(bytes);
+        chain.last = Part {
+            object: None,
+            ..section.part
+        };
+        let (sections, total_bytes) = &mut *self.sections.lock();
+        *total_bytes += encoded.len();
+        sections.push((chain.tenant_id, encoded));
+    }
+
+    /// Deletes what a written manifest no longer needs.
+    pub(super) async fn clean_up(&self, written: &Manifest) {
+        let (archive, retention) = (&self.uploader.archive, self.uploader.options.retention);
+        let failure = archive
+            .delete_expired(&self.timeline, written, retention)
+            .await
+            .err();
+        failure
+            .iter()
+            .for_each(|error| self.uploader.record_failure("all", error));
+        let text = |error| format!("expired backups cannot be deleted: {error}");
+        *self.uploader.cleanup_failure.lock() = failure.map(text);
     }
 }

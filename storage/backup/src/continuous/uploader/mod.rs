@@ -8,6 +8,7 @@ mod compaction;
 mod leader;
 mod leader_context;
 mod spool;
+mod takeover;
 mod tenant;
 mod verification;
 
@@ -31,7 +32,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 
-/// Tenants whose increments are uploaded at the same time. Each takes at most 6 MiB of memory.
+/// Tenants whose increments are prepared at the same time, and as many again whose last increment
+/// was large. Each takes at most 6 MiB of memory.
 const UPLOADS_MAX: usize = 4;
 /// Tenants whose full backups are uploaded at the same time. With two, a large tenant does not
 /// block the first backup of others.
@@ -45,7 +47,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Revisions are read this long before each second, so that a mark has no later writes.
 const READING_LEAD_MS: u64 = 20;
-/// How often a follower reads the manifest, if a key service wraps the keys.
+/// How often a follower reads the stream, if a key service wraps the keys.
 const KEY_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -56,13 +58,15 @@ pub trait Member: Send + Sync {
     fn leading_term(&self) -> Option<u64>;
     /// Waits until the member has applied all that was committed before the call.
     fn linearize(&self) -> BoxFuture<'_, Result<(), String>>;
-    /// Commits a new timeline, if this member still leads in `term`.
+    /// Commits a new timeline or claim, if this member still leads in `term`.
     fn begin_timeline(&self, term: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>>;
+    /// The term of an entry of the log. If the log was cut after it, the term of the cut.
+    fn term_at(&self, index: u64) -> Option<u64>;
     /// Milliseconds since the epoch.
     fn time_ms(&self) -> u64;
     /// Milliseconds since any fixed moment, by a clock that cannot be set.
     fn monotonic_ms(&self) -> u64;
-    /// Counts an uploaded file.
+    /// Counts an uploaded object.
     fn record_upload(&self, is_full: bool, bytes: u64);
     /// Counts a failure: a backup failed or was found damaged, or old ones could not be deleted.
     fn record_failure(&self);
@@ -79,7 +83,7 @@ pub struct BackupHealth {
     /// The archive has all changes that are older than this. `None` until this leader has written
     /// a manifest from which the cluster can be restored.
     pub age: Option<Duration>,
-    /// The last error, until all tenants have a later backup.
+    /// The last error, until all tenants have a later backup. Otherwise that of the last cleanup.
     pub failure: Option<String>,
     /// Each tenant's backup was verified within this time. `None` if one never was.
     pub verified_age: Option<Duration>,
@@ -125,14 +129,15 @@ pub struct Uploader {
     tenants: Arc<Tenants>,
     member: Box<dyn Member>,
     options: UploaderOptions,
-    /// Identifies the manifests of this process.
-    writer: u64,
+    /// Random. With a term, it identifies a leader.
+    process_id: u64,
     clock: Mutex<ArchiveClock>,
     /// For each tenant, the rows that compactions have dropped before their upload.
     spools: Mutex<HashMap<TenantId, Weak<Mutex<Spool>>>>,
     /// The disk space that all spools share.
     spool_units: Arc<Semaphore>,
     uploads: Semaphore,
+    large_uploads: Semaphore,
     full_backups: Semaphore,
     verifications: Arc<Semaphore>,
     upkeep: Mutex<Option<UpkeepStatus>>,
@@ -142,6 +147,8 @@ pub struct Uploader {
     moves: Mutex<(u64, HashMap<TenantId, u128>)>,
     /// The last error, with its monotonic time.
     failure: Mutex<Option<(i64, String)>>,
+    /// Why the last cleanup has failed. No upload makes up for that.
+    cleanup_failure: Mutex<Option<String>>,
     is_stopping: AtomicBool,
     stopped: Notify,
     failure_lines: LogLimiter,
@@ -160,16 +167,18 @@ impl Uploader {
             tenants,
             member,
             options,
-            writer: rand::random(),
+            process_id: rand::random(),
             clock: Mutex::default(),
             spools: Mutex::default(),
             spool_units: Arc::new(Semaphore::new(spool::UNITS_MAX)),
             uploads: Semaphore::new(UPLOADS_MAX),
+            large_uploads: Semaphore::new(UPLOADS_MAX),
             full_backups: Semaphore::new(FULL_BACKUPS_MAX),
             verifications: Arc::new(Semaphore::new(1)),
             upkeep: Mutex::default(),
             complete_at_ms: Mutex::default(),
             failure: Mutex::default(),
+            cleanup_failure: Mutex::default(),
             moves: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             stopped: Notify::new(),
@@ -243,6 +252,7 @@ impl Uploader {
     pub(crate) fn health(&self) -> Option<BackupHealth> {
         let Some(term) = self.member.leading_term() else {
             *self.failure.lock() = None;
+            *self.cleanup_failure.lock() = None;
             return None;
         };
         let complete = *self.complete_at_ms.lock();
@@ -255,7 +265,10 @@ impl Uploader {
         let chain_age = upkeep.and_then(|it| it.oldest_chain_ms).map(age_of);
         Some(BackupHealth {
             age: complete_at.map(|at| Duration::from_millis(now.abs_diff(at))),
-            failure: failure.as_ref().map(|(_, error)| error.clone()),
+            failure: failure
+                .as_ref()
+                .map(|(_, error)| error.clone())
+                .or_else(|| self.cleanup_failure.lock().clone()),
             verified_age: upkeep.and_then(|it| it.verified.at_ms).map(age_of),
             verification_failure: upkeep.and_then(|it| it.verified.failure.clone()),
             is_renewal_overdue: chain_age
@@ -286,7 +299,7 @@ impl Uploader {
         }
     }
 
-    /// Caches the key of the manifest, so that this member can take over while the key service is
+    /// Caches the key of the stream, so that this member can take over while the key service is
     /// down.
     async fn fetch_leaders_key(&self) {
         if !self.archive.key.as_ref().is_some_and(KeySet::is_wrapping) {
@@ -295,12 +308,13 @@ impl Uploader {
         let Ok(timeline) = Timeline::read(&self.tenants.store().view()) else {
             return;
         };
+        let timeline = timeline_name(timeline.id);
+        let read = async {
+            let (number, _) = self.archive.last_objects(&timeline).await.ok()?.pop()?;
+            self.archive.open_object(&timeline, number).await.ok()
+        };
         // The leader reports the errors of the archive.
-        let _ = timeout(
-            ROUND_TIMEOUT,
-            self.archive.manifest(&timeline_name(timeline.id)),
-        )
-        .await;
+        let _ = timeout(ROUND_TIMEOUT, read).await;
     }
 
     /// Waits until the last changes are uploaded. Call it when the member takes no more writes.

@@ -4,13 +4,14 @@ use super::capture::{BackupSource, CapturedPart};
 use super::leader_context::LeaderContext;
 use super::spool::Spool;
 use crate::continuous::clock::Stamp;
-use crate::continuous::manifest::{LISTED_PARTS_MAX, REGISTRY};
+use crate::continuous::manifest::REGISTRY;
 use crate::continuous::retention::chain_directory;
+use crate::continuous::stream::Section;
 use crate::continuous::{ArchiveError, Chain, Part};
+use crate::file::ReadAt;
 use holdfast_state::TenantUid;
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
-use prost::Message;
 use std::io;
 use std::sync::Arc;
 
@@ -19,6 +20,9 @@ use std::sync::Arc;
 const PAUSE_FACTOR: u64 = 10;
 const PAUSE_MAX_MS: u64 = 300_000;
 
+/// A larger increment gets an object of its own, so that it does not delay the stream.
+const SECTION_BYTES_MAX: u64 = if cfg!(test) { 1 << 10 } else { 256 << 10 };
+
 /// What the leader knows about the backup of a tenant.
 pub(super) struct TenantBackup {
     /// Its key in the manifest.
@@ -26,6 +30,8 @@ pub(super) struct TenantBackup {
     pub(super) source: BackupSource,
     /// An increment whose upload failed, with rows that the store no longer has.
     pending: Option<CapturedPart>,
+    /// Whether its last increment was too large for a section.
+    was_large: bool,
     /// The length of the next pause. The two times below are on the monotonic clock.
     pause_ms: u64,
     retry_at_ms: u64,
@@ -56,6 +62,7 @@ impl TenantBackup {
                 records: None,
             },
             pending: None,
+            was_large: false,
             pause_ms: 0,
             retry_at_ms: 0,
             next_full_at_ms: 0,
@@ -148,7 +155,12 @@ impl TenantBackup {
 
     async fn upload(&mut self, renews: bool) -> Result<(), ArchiveError> {
         let uploader = self.source.shared.uploader.clone();
-        let permit = uploader.uploads.acquire().await;
+        let permits = if self.was_large {
+            &uploader.large_uploads
+        } else {
+            &uploader.uploads
+        };
+        let permit = permits.acquire().await;
         self.upload_pending().await?;
         // An increment comes first even for a renewal, so that no revision is missing between the
         // chains.
@@ -188,37 +200,40 @@ impl TenantBackup {
         captured.map_err(io::Error::other)?
     }
 
-    /// Uploads the captured increment, if there is one, and appends it to the newest chain.
+    /// Appends the captured increment, if there is one, to the newest chain.
     async fn upload_pending(&mut self) -> Result<(), ArchiveError> {
-        let (Some(next), Some(mut chain)) = (&self.pending, self.newest_chain()) else {
+        let (Some(next), Some(chain)) = (&self.pending, self.newest_chain()) else {
             return Ok(());
         };
-        let LeaderContext {
-            uploader, manifest, ..
-        } = &*self.source.shared;
+        let shared = &self.source.shared;
         if let Some(file) = &next.file {
-            let object = uploader.archive.upload(&chain.directory, file).await?;
-            uploader.member.record_upload(false, object.bytes);
-            // If the manifest's list of parts is full, it moves to an index object.
-            if chain.earlier.len() < LISTED_PARTS_MAX {
-                chain.earlier.push(chain.last);
-            } else {
-                let index = chain.encode_to_vec();
-                chain.index = Some(uploader.archive.upload(&chain.directory, &index).await?);
-                chain.earlier.clear();
-            }
-            chain.bytes = chain.bytes.saturating_add(object.bytes);
-            chain.last = Part {
-                object,
-                ..next.part.clone()
+            let bytes = file.length()?;
+            let mut section = Section {
+                follows: chain.last.id,
+                previous_until: chain.last.until,
+                part: Part {
+                    id: rand::random(),
+                    ..next.part.clone()
+                },
+                items: Default::default(),
             };
-        }
-        chain.last.until = next.part.until;
-        if let Some(listed) = manifest.lock().newest_chain(&self.uid) {
-            // These flags may have been set during the upload.
-            chain.is_damaged = listed.is_damaged;
-            chain.is_interrupted = listed.is_interrupted;
-            *listed = chain;
+            self.was_large = bytes > SECTION_BYTES_MAX;
+            if self.was_large || !shared.has_room_for_section() {
+                let object = shared
+                    .uploader
+                    .archive
+                    .upload(&chain.directory, file)
+                    .await?;
+                shared.uploader.member.record_upload(false, object.bytes);
+                section.part.object = Some(object);
+            } else {
+                let mut items = vec![0; bytes as usize];
+                file.fill(&mut items, 0)?;
+                section.items = items.into();
+            }
+            shared.append_section(&self.uid, section, bytes);
+        } else if let Some(listed) = shared.manifest.lock().newest_chain(&self.uid) {
+            listed.last.until = next.part.until;
         }
         self.source.records = self.pending.take().map(|uploaded| uploaded.records);
         Ok(())
@@ -243,6 +258,10 @@ impl TenantBackup {
         let object = archive.upload(&directory, &file).await?;
         let (revision, bytes) = (part.revision, object.bytes);
         shared.uploader.member.record_upload(true, bytes);
+        let last = Part {
+            id: rand::random(),
+            ..part
+        };
         if let Some(history) = shared.manifest.lock().histories.get_mut(uid) {
             tracing::info!(
                 tenant = history.name,
@@ -255,10 +274,14 @@ impl TenantBackup {
                 directory,
                 tenant_id: self.source.id.0,
                 key_id,
-                first_time: part.time,
-                first_revision: part.compacted.max(1),
+                first_time: last.time,
+                first_revision: last.compacted.max(1),
                 bytes,
-                last: Part { object, ..part },
+                full: Part {
+                    object: Some(object),
+                    ..last.clone()
+                },
+                last,
                 ..Chain::default()
             });
         }

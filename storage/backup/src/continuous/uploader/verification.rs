@@ -2,24 +2,24 @@
 //!
 //! A leader verifies all tenants after its election, and again after each interval. It begins with
 //! those whose last verification is oldest. The manifest has these times, so frequent leader
-//! changes starve no tenant.
+//! changes starve no tenant. Tenants are read in batches, which share the requests for the stream.
 
 use super::leader_context::LeaderContext;
 use super::{Uploader, VerificationStatus};
-use crate::continuous::file::Download;
+use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
 use crate::continuous::manifest::REGISTRY;
-use crate::continuous::recovery::{DOWNLOADS_IN_FLIGHT, download_part};
-use crate::continuous::{ArchiveError, Chain, History, Manifest, Part, merge};
-use crate::file::{Backup, BackupError, HashCheck, Origin, Progress, TemporaryFile, check_room};
-use futures::{StreamExt, TryStreamExt, stream};
+use crate::continuous::{ArchiveError, Chain, History, Manifest, merge};
+use crate::file::{Backup, BackupError, Origin, check_room};
 use holdfast_state::{CopyPath, Transfers, Validator};
 use holdfast_storage::TenantId;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -34,6 +34,8 @@ const RETRY_DELAY_MIN_MS: u64 = 10_000;
 /// The free disk space that a chain needs, in multiples of its size: for the downloads, for the
 /// snapshot, and as a margin for the uploads of other tenants.
 const DISK_SPACE_FACTOR: u64 = 3;
+/// Fewer than a restore has, because each takes a connection and up to 1 MiB of the member.
+const REQUESTS_IN_FLIGHT: usize = 8;
 
 /// The last verification of a tenant by this leader.
 struct Attempt {
@@ -46,14 +48,24 @@ struct Attempt {
     oversized_chain: Option<String>,
 }
 
-/// Schedules the verifications of one leader, one at a time.
+/// A tenant's newest chain, whose verification is due.
+struct DueChain {
+    uid: String,
+    chain: Chain,
+    /// The [`Attempt::retry_delay_ms`] of its last verification.
+    last_delay_ms: u64,
+}
+
+/// Schedules the verifications of one leader, one batch at a time.
 #[derive(Default)]
 pub(crate) struct Verifier {
     /// The last attempt for each tenant, by UID.
     attempts: BTreeMap<String, Attempt>,
     /// The UIDs that are due, the most urgent last.
     queue: Vec<String>,
-    running: JoinSet<(String, Attempt)>,
+    /// The manifest from which they were queued.
+    written: Option<Arc<Manifest>>,
+    running: JoinSet<Vec<(String, Attempt)>>,
     /// The monotonic time at which the rate limit permits the next download.
     paused_until_ms: u64,
 }
@@ -72,7 +84,12 @@ impl Verifier {
     }
 
     /// Queues the tenants that are due, and returns the results so far.
-    pub(super) fn plan(&mut self, uploader: &Uploader, written: &Manifest) -> VerificationStatus {
+    pub(super) fn plan(
+        &mut self,
+        uploader: &Uploader,
+        written: &Arc<Manifest>,
+    ) -> VerificationStatus {
+        self.written = Some(written.clone());
         let (time_ms, now_ms) = (uploader.member.time_ms(), uploader.member.monotonic_ms());
         let age_ms = |at_ms: Option<u64>| at_ms.map_or(u64::MAX, |at| time_ms.abs_diff(at));
         self.attempts.retain(|uid, _| {
@@ -86,14 +103,20 @@ impl Verifier {
                 .present()
                 .filter(|(uid, _)| self.is_due(uid, now_ms)),
         );
-        // Retries must not starve other tenants. Among equals, the registry is verified last, so
-        // that the first result covers all tenants.
+        // Retries must not starve other tenants. Among equals, the tenants keep the order of their
+        // sections. The registry is last, so that the first result covers all tenants.
         due.sort_by_key(|(uid, history)| {
             let is_retry = self
                 .attempts
                 .get(*uid)
                 .is_some_and(|last| last.failure.is_some());
-            (!is_retry, age_ms(history.verified_at_ms), *uid != REGISTRY)
+            let number = history.chains.last().map(|chain| chain.tenant_id);
+            (
+                !is_retry,
+                age_ms(history.verified_at_ms),
+                *uid != REGISTRY,
+                Reverse(number),
+            )
         });
         self.queue = due.into_iter().map(|(uid, _)| uid.clone()).collect();
         // New tenants that were not verified yet do not count. Otherwise frequent creations would
@@ -113,7 +136,7 @@ impl Verifier {
 
     /// Starts the next verification if it may. Returns whether one is running.
     pub(super) fn poll(&mut self, shared: &Arc<LeaderContext>) -> bool {
-        if let Some(Ok((uid, attempt))) = self.running.try_join_next() {
+        for (uid, attempt) in self.running.try_join_next().into_iter().flatten().flatten() {
             if attempt.oversized_chain.is_some() {
                 // The chain was not downloaded, so it does not count for the rate limit.
                 self.paused_until_ms = 0;
@@ -121,32 +144,66 @@ impl Verifier {
             self.attempts.insert(uid, attempt);
         }
         let now_ms = shared.uploader.member.monotonic_ms();
-        while self.running.is_empty()
-            && now_ms >= self.paused_until_ms
-            && let Some(uid) = self.queue.pop()
-        {
-            let chain = shared.manifest.lock().newest_chain(&uid).cloned();
-            if let Some(chain) = chain.filter(|it| !it.is_damaged && self.is_due(&uid, now_ms)) {
-                self.paused_until_ms = now_ms + chain.bytes / BYTES_PER_MS;
-                let delay_ms = self
-                    .attempts
-                    .get(&uid)
-                    .map_or(0, |last| last.retry_delay_ms);
+        if self.running.is_empty() && now_ms >= self.paused_until_ms {
+            let batch = self.next_batch(shared, now_ms);
+            let bytes: u64 = batch.iter().map(|it| it.chain.bytes).sum();
+            self.paused_until_ms = now_ms + bytes / BYTES_PER_MS;
+            if !batch.is_empty() {
                 let shared = shared.clone();
-                self.running.spawn(async move {
-                    let attempt = Box::pin(shared.verify(&uid, chain, delay_ms)).await;
-                    (uid, attempt)
-                });
+                self.running
+                    .spawn(async move { Box::pin(shared.verify(batch)).await });
             }
         }
         !self.running.is_empty()
     }
 
+    /// Takes the most urgent tenants from the queue, as many as fit into a batch and onto the disk.
+    fn next_batch(&mut self, shared: &LeaderContext, now_ms: u64) -> Vec<DueChain> {
+        let (mut batch, mut weight) = (Vec::new(), 0);
+        while let Some(uid) = self.queue.pop() {
+            // Only a written manifest's sections can be read.
+            let chain = self
+                .written
+                .as_ref()
+                .and_then(|it| it.histories.get(&uid)?.chains.last());
+            let Some(chain) = chain.filter(|it| !it.is_damaged && self.is_due(&uid, now_ms)) else {
+                continue;
+            };
+            weight += chain.weight();
+            let has_room = || {
+                check_room(
+                    &shared.uploader.options.directory,
+                    weight * DISK_SPACE_FACTOR,
+                )
+                .is_ok()
+            };
+            if !batch.is_empty() && (weight > BATCH_BYTES || !has_room()) {
+                self.queue.push(uid);
+                break;
+            }
+            let last_delay_ms = self
+                .attempts
+                .get(&uid)
+                .map_or(0, |last| last.retry_delay_ms);
+            batch.push(DueChain {
+                chain: chain.clone(),
+                uid,
+                last_delay_ms,
+            });
+        }
+        batch
+    }
+
     /// Waits for the running verification.
     #[cfg(test)]
     pub(super) async fn join(&mut self) {
-        self.attempts
-            .extend(self.running.join_next().await.map(Result::unwrap));
+        self.attempts.extend(
+            self.running
+                .join_next()
+                .await
+                .into_iter()
+                .flat_map(Result::unwrap),
+        );
     }
 }
 
@@ -165,16 +222,53 @@ impl Uploader {
 }
 
 impl LeaderContext {
-    /// Verifies a chain, and notes the result in the next manifest.
-    async fn verify(&self, uid: &str, chain: Chain, last_delay_ms: u64) -> Attempt {
-        let (uploader, interval_ms) = (&self.uploader, self.uploader.verification_interval_ms());
-        let (time_ms, started_ms) = (uploader.member.time_ms(), uploader.member.monotonic_ms());
-        let mut result = self.read_back(uid, &chain).await;
-        let is_damaged = result.as_ref().is_err_and(is_damage);
-        if uid == REGISTRY && result.is_ok() {
-            result = uploader.archive.manifest(&self.timeline).await.map(drop);
+    /// Verifies a batch, and notes the results in the next manifest.
+    async fn verify(&self, batch: Vec<DueChain>) -> Vec<(String, Attempt)> {
+        let member = &self.uploader.member;
+        let started = (member.time_ms(), member.monotonic_ms());
+        let (mut results, batch_error) = match self.read_back(&batch).await {
+            Ok(results) => (results, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        let mut attempts = Vec::new();
+        for (at, due) in batch.into_iter().enumerate() {
+            let mut own_error = results.get_mut(at).and_then(Option::take);
+            let is_damaged = own_error.as_ref().is_some_and(is_damage);
+            if due.uid == REGISTRY && own_error.is_none() && batch_error.is_none() {
+                let found = self
+                    .uploader
+                    .archive
+                    .readable_manifest(&self.timeline)
+                    .await;
+                own_error = found.map_or_else(Some, |found| found.damage);
+                self.needs_checkpoint.fetch_or(own_error.is_some(), Relaxed);
+            }
+            let result = own_error
+                .as_ref()
+                .or(batch_error.as_ref())
+                .map_or(Ok(()), Err);
+            attempts.push((
+                due.uid.clone(),
+                self.record_attempt(due, started, result, is_damaged),
+            ));
         }
-        if let Some(history) = self.manifest.lock().histories.get_mut(uid) {
+        attempts
+    }
+
+    /// The two times are those of the wall clock and the monotonic clock at the start of the verification.
+    fn record_attempt(
+        &self,
+        DueChain {
+            uid,
+            chain,
+            last_delay_ms,
+        }: DueChain,
+        (time_ms, started_ms): (u64, u64),
+        result: Result<(), &ArchiveError>,
+        is_damaged: bool,
+    ) -> Attempt {
+        let (uploader, interval_ms) = (&self.uploader, self.uploader.verification_interval_ms());
+        if let Some(history) = self.manifest.lock().histories.get_mut(&uid) {
             history.verified_at_ms = result.is_ok().then_some(time_ms).or(history.verified_at_ms);
             for listed in &mut history.chains {
                 listed.is_damaged |= is_damaged && listed.directory == chain.directory;
@@ -190,10 +284,10 @@ impl LeaderContext {
         };
         let tenant = uploader.tenants.get(TenantId(chain.tenant_id));
         let name = tenant.as_ref().map(|tenant| tenant.name());
-        uploader.record_failure(name.as_deref().unwrap_or("all"), &error);
+        uploader.record_failure(name.as_deref().unwrap_or("all"), error);
         // If the chain does not fit on the disk but the tenant is much smaller, a new full backup
         // may fit.
-        let is_oversized = matches!(&error, ArchiveError::Io(it) if it.kind() == io::ErrorKind::StorageFull)
+        let is_oversized = matches!(error, ArchiveError::Io(it) if it.kind() == io::ErrorKind::StorageFull)
             && tenant.is_some_and(|tenant| tenant.size_bytes() < chain.bytes / 2);
         let retry_delay_ms = (2 * last_delay_ms).max(RETRY_DELAY_MIN_MS).min(interval_ms);
         Attempt {
@@ -204,8 +298,11 @@ impl LeaderContext {
         }
     }
 
-    /// Downloads all parts of a chain, and checks that its newest state can be restored.
-    async fn read_back(&self, uid: &str, chain: &Chain) -> Result<(), ArchiveError> {
+    /// Downloads the chains, and returns for each why its newest state cannot be restored.
+    async fn read_back(
+        &self,
+        batch: &[DueChain],
+    ) -> Result<Vec<Option<ArchiveError>>, ArchiveError> {
         let (archive, directory) = (&self.uploader.archive, self.uploader.download_directory());
         // The check of an earlier term cannot be cancelled, and may still hold its memory.
         let permit = self.uploader.verifications.clone().acquire_owned().await;
@@ -213,51 +310,52 @@ impl LeaderContext {
             .recursive(true)
             .mode(0o700)
             .create(&directory)?;
-        check_room(&directory, chain.bytes.saturating_mul(DISK_SPACE_FACTOR))?;
-        let parts = archive.parts_of(chain).await?;
-        let download = |at: usize| download_part(archive, chain, &parts[at], &directory);
-        let downloads = stream::iter(0..parts.len()).map(download);
-        let files: Vec<Download> = downloads
-            .buffered(DOWNLOADS_IN_FLIGHT)
-            .try_collect()
-            .await?;
+        let chains = Vec::from_iter(batch.iter().map(|due| &due.chain));
+        let bytes: u64 = chains.iter().map(|chain| chain.bytes).sum();
+        check_room(&directory, bytes.saturating_mul(DISK_SPACE_FACTOR))?;
+        let fetcher = Fetcher {
+            archive,
+            timeline: &self.timeline,
+            directory: &directory,
+            requests_in_flight: REQUESTS_IN_FLIGHT,
+        };
+        let fetched = fetcher.fetch(&chains).await?;
         let origin = Origin {
             cluster_id: self.uploader.options.cluster_id,
             level: holdfast_storage::level::newest_level(),
         };
-        let tenant = (uid != REGISTRY).then_some(TenantId(chain.tenant_id));
+        let tenant_of =
+            |due: &DueChain| (due.uid != REGISTRY).then_some(TenantId(due.chain.tenant_id));
+        let tenants = Vec::from_iter(batch.iter().map(tenant_of));
         let check = move || {
             let _permit = permit;
-            check_contents(
-                parts.iter().zip(files).collect(),
-                origin,
-                tenant,
-                &directory,
-            )
+            let all = fetched.into_iter().zip(tenants);
+            all.map(|(chain, tenant)| check_contents(&chain, origin, tenant, &directory).err())
+                .collect()
         };
-        tokio::task::spawn_blocking(check)
+        Ok(tokio::task::spawn_blocking(check)
             .await
-            .map_err(io::Error::other)?
+            .map_err(io::Error::other)?)
     }
 }
 
-/// Checks the newest state in all files of a chain. The registry has no `tenant`.
+/// Checks the newest state of a chain. The registry has no `tenant`.
 fn check_contents(
-    files: Vec<(&Part, Download)>,
+    chain: &FetchedChain,
     origin: Origin,
     tenant: Option<TenantId>,
     directory: &Path,
 ) -> Result<(), ArchiveError> {
+    chain.check_complete()?;
     let Some(tenant) = tenant else {
-        Validator(CopyPath::Archive).registry(&merge::records(&files)?)?;
+        Validator(CopyPath::Archive).registry(&merge::records(&chain.parts)?)?;
         return Ok(());
     };
-    let (mut snapshot, last) = (TemporaryFile::create(directory)?, files.len() - 1);
-    let state = (last, files[last].0.revision);
-    let other_records = merge::merge(&files, (origin, tenant), state, &mut snapshot)?;
-    drop(files);
+    let last = chain.parts.len() - 1;
+    let state = (last, chain.parts[last].0.revision);
+    let merge = |file: &mut _| merge::merge(&chain.parts, (origin, tenant), state, file);
+    let (_, other_records) = Backup::in_temporary_file(directory, merge)?;
     Transfers::decode(&other_records, tenant)?;
-    Backup::verify(Box::new(snapshot), HashCheck::Skipped, &Progress::default())?;
     Ok(())
 }
 

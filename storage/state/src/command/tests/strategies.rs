@@ -365,8 +365,10 @@ fn tenant_change() -> impl Strategy<Value = TenantChange> {
         (text(), mode).prop_map(|(name, mode)| TenantChange::SetMode { name, mode }),
         (text(), any::<u64>())
             .prop_map(|(name, purged_at)| { TenantChange::Delete { name, purged_at } }),
-        any::<(u128, u128)>()
-            .prop_map(|(id, parent)| TenantChange::BeginTimeline(crate::Timeline { id, parent })),
+        any::<(u128, u128, Option<[u64; 4]>)>().prop_map(|(id, parent, claims)| {
+            let claims = claims.unwrap_or_default();
+            TenantChange::BeginTimeline(crate::Timeline { id, parent, claims })
+        }),
         (text(), text()).prop_map(|(name, url)| TenantChange::from(crate::TenantUpdate {
             name,
             client_url: Some(url),

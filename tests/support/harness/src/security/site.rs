@@ -57,6 +57,14 @@ impl Site {
         crate::options::backup_key_flag(self.dir.path())
     }
 
+    /// Puts a new backup key before the others. After its next start, a member makes a full backup
+    /// of each tenant, so that later changes are in files of their own.
+    pub fn rotate_backup_key(&self) {
+        let path = holdfast_certs::backup_key_in(self.dir.path()).unwrap();
+        let earlier = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, format!("{:064x}\n{earlier}", earlier.len())).unwrap();
+    }
+
     /// Issues a certificate.
     pub fn issue(&self, leaf: &TestLeaf) -> Issued {
         self.ca.issue(leaf).unwrap()

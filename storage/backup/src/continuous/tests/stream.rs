@@ -1,0 +1,197 @@
+//! What follows from one stream for all tenants.
+
+use super::world::{State, World, recover};
+use super::{ACME, backed_up, disks, revision_at, write};
+use crate::continuous::manifest::timeline_name;
+use crate::continuous::{Recovery, Target};
+use futures::TryStreamExt;
+use holdfast_state::{TenantUid, level_record};
+use holdfast_storage::level::TIMELINE_CLAIMS_LEVEL;
+use holdfast_storage::{Change, TenantId};
+use prost::Message;
+use std::fs;
+use std::time::Duration;
+
+/// A world whose tenants have the numbers and UIDs from 2 to `last`, and need no renewal.
+async fn with_tenants(last: u32) -> World {
+    let mut world = World::new(None, "5a".repeat(32));
+    world.options.full_interval = Duration::from_secs(3_600);
+    world.restart();
+    for id in 2..=last {
+        world.create(&format!("t{id}"), TenantUid(id.into()));
+    }
+    world.round().await;
+    world
+}
+
+/// Each tenant writes `bytes` bytes, and a round follows.
+async fn write_all(world: &mut World, bytes: impl Fn(TenantId) -> usize) {
+    for tenant in world.tenants().all() {
+        world.put_bytes(tenant.id, bytes(tenant.id));
+    }
+    world.tick().await;
+    world.round().await;
+}
+
+async fn object_count(world: &World) -> usize {
+    let all: Vec<_> = world.store.list(None).try_collect().await.unwrap();
+    all.len()
+}
+
+/// The UIDs of the tenants whose newest state cannot be restored.
+async fn unrestorable(world: &World) -> Vec<u128> {
+    let mut found = Vec::new();
+    for (uid, state) in world.states() {
+        match world.recover(TenantUid(uid), Target::Newest).await {
+            Ok(recovered) => assert_eq!(State::of(&recovered), state),
+            Err(_) => found.push(uid),
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn a_round_uploads_one_object_for_all_tenants_and_another_for_a_large_increment() {
+    let mut world = with_tenants(30).await;
+    let before = object_count(&world).await;
+    write_all(&mut world, |_| 10).await;
+    assert_eq!(object_count(&world).await, before + 1);
+    write_all(&mut world, |id| if id == ACME { 5_000 } else { 10 }).await;
+    assert_eq!(object_count(&world).await, before + 3);
+    world.assert_current().await;
+}
+
+#[tokio::test]
+async fn the_restore_of_one_tenant_downloads_no_sections_of_others() {
+    let mut downloaded = Vec::new();
+    for other_bytes in [300, 900] {
+        let mut world = with_tenants(40).await;
+        for _ in 0..5 {
+            write_all(&mut world, |id| if id == ACME { 10 } else { other_bytes }).await;
+        }
+        let recovery = world.open(world.timeline().id).await.unwrap();
+        let before = recovery.archive.downloaded.get().0;
+        let recovered = recover(&recovery, TenantUid(2), Target::Newest).await;
+        assert_eq!(State::of(&recovered.unwrap()), world.states()[&2]);
+        downloaded.push(recovery.archive.downloaded.get().0 - before);
+    }
+    assert_eq!(downloaded[0], downloaded[1]);
+}
+
+#[tokio::test]
+async fn damage_in_one_section_blocks_no_other_tenant() {
+    let mut world = with_tenants(5).await;
+    write_all(&mut world, |_| 10).await;
+    let (timeline, number) = (world.timeline().id, world.manifest().await.number);
+    write_all(&mut world, |_| 10).await;
+    let archive = world.archive();
+    let object = archive.open_object(&timeline_name(timeline), number).await;
+    let (_, range) = object.unwrap().sections().find(|it| it.0 == 3).unwrap();
+    let mut bytes = fs::read(world.stream_object(number)).unwrap();
+    bytes[range.start as usize] ^= 1;
+    fs::write(world.stream_object(number), bytes).unwrap();
+    assert_eq!(unrestorable(&world).await, [3]);
+}
+
+#[tokio::test]
+async fn the_verification_finds_a_lost_object_and_full_backups_replace_it() {
+    for rounds_since in [1, 9] {
+        let mut world = with_tenants(5).await;
+        write_all(&mut world, |_| 10).await;
+        let (timeline, lost) = (world.timeline().id, world.manifest().await.number);
+        for _ in 0..rounds_since {
+            write_all(&mut world, |_| 10).await;
+        }
+        fs::remove_file(world.stream_object(lost)).unwrap();
+        assert_eq!(unrestorable(&world).await, [0, 2, 3, 4, 5]);
+
+        world.leader.as_mut().unwrap().verifier = Default::default();
+        world.round().await;
+        world.round().await;
+        assert!(world.group.lock().failures > 0);
+        world.assert_current().await;
+        assert_eq!(world.timeline().id, timeline);
+    }
+}
+
+#[tokio::test]
+async fn a_second_before_a_lost_object_is_still_restored() {
+    let mut world = backed_up().await;
+    let (second, revision) = write(&world).await;
+    world.round().await;
+    write(&world).await;
+    world.round().await;
+    fs::write(world.stream_object(world.manifest().await.number), "?").unwrap();
+    let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
+    assert!(refusal.contains("give --at"), "{refusal}");
+    assert_eq!(revision_at(&world, second).await, Ok(revision));
+}
+
+/// Puts another value than [`write`] does, as often as it takes to pass the end of the stream.
+fn write_another_history(world: &World) {
+    (0..9).for_each(|value| world.put(ACME, 1, value, 0));
+}
+
+#[tokio::test]
+async fn a_cluster_on_old_disks_that_has_passed_the_stream_begins_another_timeline() {
+    let mut world = backed_up().await;
+    let ((contents, index), first) = (disks(&world), world.timeline().id);
+    write(&world).await;
+    world.round().await;
+    world.start_on_disks(contents, index);
+    write_another_history(&world);
+    world.round().await;
+    assert_eq!(world.timeline().parent, first);
+    world.assert_current().await;
+}
+
+#[tokio::test]
+async fn a_cluster_on_old_disks_that_has_repeated_a_term_begins_another_timeline() {
+    let mut world = backed_up().await;
+    let (mut contents, index) = disks(&world);
+    let (key, value) = level_record(TIMELINE_CLAIMS_LEVEL);
+    contents.push(Change::PutMeta(key, value));
+    let (first, term) = (world.timeline().id, world.group.lock().term);
+    world.start_on_disks(contents.clone(), index);
+    write(&world).await;
+    world.round().await;
+    assert_eq!(world.timeline().id, first);
+
+    // The same term has other entries now, and its leader never reaches the archive.
+    world.group.lock().term = term;
+    world.start_on_disks(contents, index);
+    write_another_history(&world);
+    world.elect();
+    world.round().await;
+    assert_eq!(world.timeline().parent, first);
+    world.assert_current().await;
+}
+
+#[tokio::test]
+async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
+    #[derive(Message)]
+    struct OldManifest {
+        #[prost(message, repeated, tag = "6")]
+        periods: Vec<crate::continuous::clock::Period>,
+    }
+    let mut world = backed_up().await;
+    let mut periods = world.manifest().await.periods;
+    periods.last_mut().unwrap().to += 5_000;
+    let name = format!("{}/manifest/000000000001", timeline_name(1));
+    let old = OldManifest { periods };
+    assert!(world.archive().create(&name, &old).await.unwrap());
+    let open = async |world: &World| {
+        Recovery::open(world.archive(), None, world.folder.path().to_owned()).await
+    };
+    let refusal = open(&world).await.err().unwrap().to_string();
+    assert!(refusal.contains("those of Holdfast 0.2.0"), "{refusal}");
+    assert!(!world.open(world.timeline().id).await.unwrap().is_newest);
+
+    // These rounds outlast the retention.
+    for _ in 0..30 {
+        write(&world).await;
+        world.round().await;
+    }
+    assert!(open(&world).await.unwrap().is_newest);
+    assert!(world.folder.path().join(name).exists());
+}
