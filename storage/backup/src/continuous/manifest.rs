@@ -64,6 +64,9 @@ pub struct Manifest {
     /// The ancestors of `parent`, so that a restore need not read those timelines.
     #[prost(string, repeated, tag = "10")]
     pub(crate) ancestors: Vec<String>,
+    /// The time between two objects while the cluster runs, in milliseconds.
+    #[prost(uint64, tag = "16")]
+    pub interval_ms: u64,
 }
 
 /// A checkpoint, and when it was written.
@@ -155,6 +158,10 @@ pub struct Chain {
     /// follows, because a copy that differed from the other members' may have written this chain.
     #[prost(bool, tag = "11")]
     pub is_interrupted: bool,
+    /// Whether a leader could not prove that its log has this chain's changes. A full backup
+    /// follows instead of an increment.
+    #[prost(bool, tag = "14")]
+    pub(crate) is_unproven: bool,
 }
 
 /// A full backup or an increment, and the state of the tenant that it leads to.
@@ -340,6 +347,10 @@ impl Manifest {
         Err(ArchiveError::NotFound(match (found.next(), found.next()) {
             (Some(only), None) => return Ok(only),
             (Some(_), _) => "that second is ambiguous, because a clock was set back: give another one, or a revision".to_owned(),
+            (None, _) if time_ms > unix_ms(self.time()) => format!(
+                "the timeline ends at {}, and does not cover that second yet. `holdfastctl backup list` shows whether another --timeline does",
+                time_text(self.time())
+            ),
             (None, _) => {
                 let text = |period: &Period| format!("{} to {}", time_text(period.from.saturating_add(999)), time_text(period.to));
                 let has_second = |period: &&Period| unix_ms(period.from).div_ceil(1_000) <= unix_ms(period.to) / 1_000;

@@ -258,12 +258,12 @@ impl Archive {
     ) -> Result<ReadableManifest, ArchiveError> {
         let listed = self.last_objects(timeline).await?;
         let (mut damage, mut below) = (None, u64::MAX);
+        // On a file system without hard links, an empty file reserves the name of the next object.
+        if let (Some((last, 0)), Some(_)) = (listed.last(), &self.path) {
+            below = *last;
+        }
         for _ in 0..SKIPPED_OBJECTS_MAX {
-            // An empty file only reserves its name, on a file system without hard links.
-            let Some((number, _)) = listed
-                .iter()
-                .rfind(|(number, bytes)| *number < below && *bytes > 0)
-            else {
+            let Some((number, _)) = listed.iter().rfind(|(number, _)| *number < below) else {
                 break;
             };
             match self.manifest_at(timeline, *number).await {

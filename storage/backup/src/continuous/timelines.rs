@@ -201,12 +201,16 @@ impl Timelines {
                 ),
                 Err(error) => format!("\n{id}, which cannot be read: {error}"),
             };
-        let choices: String = self.all.iter().map(describe).collect();
+        let mut sorted = Vec::from_iter(&self.all);
+        sorted.sort_by_key(|(_, it)| it.as_ref().ok().map(|it| unix_ms(it.manifest.time())));
+        let choices: String = sorted.into_iter().map(describe).collect();
         Err(ArchiveError::NotFound(match named {
             _ if choices.is_empty() => "--backup-url has no backups".to_owned(),
             Some(_) => format!("give one of these as --timeline:{choices}"),
             None => {
-                format!("no timeline continues all others, so give one as --timeline:{choices}")
+                format!(
+                    "no timeline continues all others, so give one as --timeline; the newest is last:{choices}"
+                )
             }
         }))
     }

@@ -5,8 +5,8 @@ use super::{ACME, backed_up, disks, revision_at, write};
 use crate::continuous::manifest::timeline_name;
 use crate::continuous::{Recovery, Target};
 use futures::TryStreamExt;
-use holdfast_state::{TenantUid, level_record};
-use holdfast_storage::level::TIMELINE_CLAIMS_LEVEL;
+use holdfast_state::{TenantUid, Timeline, level_record};
+use holdfast_storage::level::{OLDEST_LEVEL, TIMELINE_CLAIMS_LEVEL};
 use holdfast_storage::{Change, TenantId};
 use prost::Message;
 use std::fs;
@@ -146,24 +146,47 @@ async fn a_cluster_on_old_disks_that_has_passed_the_stream_begins_another_timeli
 }
 
 #[tokio::test]
-async fn a_cluster_on_old_disks_that_has_repeated_a_term_begins_another_timeline() {
-    let mut world = backed_up().await;
-    let (mut contents, index) = disks(&world);
-    let (key, value) = level_record(TIMELINE_CLAIMS_LEVEL);
-    contents.push(Change::PutMeta(key, value));
-    let (first, term) = (world.timeline().id, world.group.lock().term);
-    world.start_on_disks(contents.clone(), index);
-    write(&world).await;
-    world.round().await;
-    assert_eq!(world.timeline().id, first);
+async fn a_cluster_on_old_disks_that_has_repeated_a_term_does_not_mix_two_histories() {
+    for level in [OLDEST_LEVEL, TIMELINE_CLAIMS_LEVEL] {
+        let mut world = backed_up().await;
+        let (mut contents, index) = disks(&world);
+        let (first, term) = (world.timeline().id, world.group.lock().term);
+        let (key, value) = level_record(level);
+        contents.push(Change::PutMeta(key, value));
+        if level == OLDEST_LEVEL {
+            let (key, value) = Timeline::default().record();
+            contents.push(Change::PutMeta(key, value));
+        }
+        world.start_on_disks(contents, index);
+        world.round().await;
+        let ((contents, index), own) = (disks(&world), world.timeline().id);
+        assert_eq!(own == first, level == TIMELINE_CLAIMS_LEVEL);
+        world.elect();
+        write(&world).await;
+        world.round().await;
 
-    // The same term has other entries now, and its leader never reaches the archive.
-    world.group.lock().term = term;
-    world.start_on_disks(contents, index);
-    write_another_history(&world);
-    world.elect();
+        // The same term has other entries now, and its leader never reaches the archive.
+        world.group.lock().term = term + 1;
+        world.start_on_disks(contents, index);
+        write_another_history(&world);
+        world.elect();
+        world.round().await;
+        world.assert_current().await;
+        assert_eq!(world.timeline().id == own, level == OLDEST_LEVEL);
+    }
+}
+
+#[tokio::test]
+async fn only_the_last_empty_file_counts_as_a_reserved_name() {
+    let mut world = backed_up().await;
+    let last = world.manifest().await.number;
+    fs::write(world.stream_object(last + 1), "").unwrap();
+    assert_eq!(revision_at(&world, Target::Newest).await, Ok(2));
+    fs::write(world.stream_object(last + 2), "").unwrap();
+    let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
+    assert!(refusal.contains("give --at"), "{refusal}");
+    assert!(!world.round_within(u64::MAX).await);
     world.round().await;
-    assert_eq!(world.timeline().parent, first);
     world.assert_current().await;
 }
 

@@ -16,9 +16,11 @@ use holdfast_doubles::MemoryStore;
 use holdfast_state::request::Put;
 use holdfast_state::{
     Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
+    level_record,
 };
 use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::lease::Millis;
+use holdfast_storage::level::TIMELINE_CLAIMS_LEVEL;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
@@ -144,6 +146,9 @@ fn machine(contents: Vec<Change>, position: LogPosition) -> Machine {
     let (store, _) = MemoryStore::default()
         .open(StoreOptions::default())
         .unwrap();
+    // The contents may have another level.
+    let (key, value) = level_record(TIMELINE_CLAIMS_LEVEL);
+    store.stage(position, vec![Change::PutMeta(key, value)]);
     store.stage(position, contents);
     let options = MachineOptions {
         quota_bytes: None,

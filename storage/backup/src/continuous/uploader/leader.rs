@@ -122,6 +122,10 @@ impl Leader {
                 "a snapshot or a repair has replaced rows",
             ));
         }
+        let is_claimed = shared.manifest.lock().is_claimed;
+        if !is_claimed && shared.uploader.can_claim()? {
+            return Err(ArchiveError::Conflict("the format level has risen"));
+        }
         if self.unwritten.is_some() {
             // First test whether the archive works again. That is cheaper than writing the files of
             // all tenants in vain.

@@ -8,6 +8,9 @@
 //!   of the last writer shares that writer's log, and its term was not elected a second time.
 //! * The log has the same term as the stream at the last position that the stream covers. So it has
 //!   not lost the end of that term.
+//!
+//! Below format level 3, no claims can be committed. A leader then continues the timeline if the
+//! terms agree, but with full backups, so that no tenant's backup mixes two histories.
 
 use super::Uploader;
 use crate::continuous::manifest::timeline_name;
@@ -21,6 +24,12 @@ pub(super) const SUPERSEDED: ArchiveError =
     ArchiveError::Conflict("another leader writes the stream");
 
 impl Uploader {
+    /// A member that stops may have no quorum left for a claim, but should upload its last changes.
+    pub(super) fn can_claim(&self) -> Result<bool, ArchiveError> {
+        let level = stored_level(&self.tenants.store().view())?;
+        Ok(level >= TIMELINE_CLAIMS_LEVEL && !self.is_stopping.load(Relaxed))
+    }
+
     /// The id of the timeline that the leader of `term` writes, and the manifest for its first
     /// object.
     pub(super) async fn take_over(&self, term: u64) -> Result<(String, Manifest), ArchiveError> {
@@ -34,10 +43,7 @@ impl Uploader {
             };
         }
         let mut manifest = continued.unwrap_or_default();
-        // A member that stops may have no quorum left for a claim, but should upload its last changes.
-        let can_claim = stored_level(&self.tenants.store().view())? >= TIMELINE_CLAIMS_LEVEL
-            && !self.is_stopping.load(Relaxed);
-        if can_claim && !timeline.claims.contains(&writer) {
+        if self.can_claim()? && !timeline.claims.contains(&writer) {
             // A recent leader may yet write its first object, so its claim stays.
             timeline.claims = [
                 writer,
@@ -58,6 +64,7 @@ impl Uploader {
             tracing::info!(timeline = id, "began a new timeline of backups");
         }
         (manifest.writer, manifest.term) = (writer, term);
+        manifest.interval_ms = self.options.interval.as_millis() as u64;
         manifest.is_claimed = timeline.claims.contains(&writer);
         (manifest.cluster_id, manifest.number) = (self.options.cluster_id, manifest.number + 1);
         if timeline.parent != 0 {
@@ -114,14 +121,21 @@ impl Uploader {
             .iter()
             .for_each(|error| self.record_failure("all", error));
         let claims = Timeline::read(&self.tenants.store().view())?.claims;
-        let has_same_log = manifest.term < term
-            && (!manifest.is_claimed || claims.contains(&manifest.writer))
+        let is_own = manifest.writer == writer;
+        let follows_writer =
+            manifest.term < term && (!manifest.is_claimed || claims.contains(&manifest.writer));
+        let has_same_log = (is_own || follows_writer)
             && manifest.log_index <= self.tenants.store().staged_position().index
             && self.member.term_at(manifest.log_index) == Some(manifest.log_term);
+        if !is_own && !manifest.is_claimed {
+            let histories = manifest.histories.values_mut();
+            let newest = histories.filter_map(|history| history.chains.last_mut());
+            newest.for_each(|chain| chain.is_unproven = true);
+        }
         // Readers try every number of a chain, so a stray object must not make the numbers jump.
         let is_near = last_number.saturating_sub(manifest.number) < OBJECTS_PER_DIRECTORY;
         manifest.number = last_number;
-        if is_near && (has_same_log || manifest.writer == writer) {
+        if is_near && has_same_log {
             return Ok(Some(manifest));
         }
         confirmed.map(|()| None)

@@ -86,6 +86,7 @@ impl TenantBackup {
         let key_id = self.source.shared.uploader.archive.key_id();
         !chain.is_damaged
             && !chain.is_interrupted
+            && !chain.is_unproven
             && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
     }
 

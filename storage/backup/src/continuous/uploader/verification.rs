@@ -234,13 +234,13 @@ impl LeaderContext {
         for (at, due) in batch.into_iter().enumerate() {
             let mut own_error = results.get_mut(at).and_then(Option::take);
             let is_damaged = own_error.as_ref().is_some_and(is_damage);
-            if due.uid == REGISTRY && own_error.is_none() && batch_error.is_none() {
+            if due.uid == REGISTRY && batch_error.is_none() {
                 let found = self
                     .uploader
                     .archive
                     .readable_manifest(&self.timeline)
                     .await;
-                own_error = found.map_or_else(Some, |found| found.damage);
+                own_error = own_error.or(found.map_or_else(Some, |found| found.damage));
                 self.needs_checkpoint.fetch_or(own_error.is_some(), Relaxed);
             }
             let result = own_error
