@@ -119,8 +119,8 @@ pub(crate) struct RestoreTenantArgs {
 pub(crate) struct RestoreClusterArgs {
     #[command(flatten)]
     pub(crate) selection: SelectionArgs,
-    /// The present time, such as 2026-01-31T23:59:59Z, and the same for all members. Cluster id
-    /// and revisions follow from it. Several members with profile strict need it.
+    /// The present time, as from `date -u +%FT%TZ`, and the same for all members. Cluster id and
+    /// revisions follow from it. Several members with profile strict need it.
     #[arg(long, value_name = "TIME")]
     pub(crate) restore_time: Option<String>,
     #[command(flatten)]
@@ -138,7 +138,7 @@ pub(crate) struct RestoreClusterArgs {
 
 #[derive(Args, Clone, Serialize)]
 pub(crate) struct NewMember {
-    /// Data directory to create; default: `<name>.etcd`.
+    /// Data directory to create; default: `<name>.etcd`, or /var/lib/holdfast with --env-file.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
     /// Directory of the Raft log; default: in the data directory.

@@ -143,8 +143,8 @@ impl<'a> ImportClient<'a> {
         let status = self.status().await?;
         if !wanted.is_empty() && status.tenant != wanted {
             return Err(failed(format!(
-                "the credentials are of tenant {:?}, not of {wanted:?}. Use those of its root: \
-                 `holdfastctl tenant create {wanted} --out DIR` writes them to DIR/etcdctl.env",
+                "the credentials are of tenant {:?}, not of {wanted:?}. Use those of its root, \
+                 such as the etcdctl.env that was written when that tenant was created",
                 status.tenant
             )));
         }

@@ -37,6 +37,7 @@ pub(super) fn read(
         timeline: Some(Timeline {
             id: id.clone(),
             end_ms: unix_ms(manifest.time()),
+            interval_ms: manifest.interval_ms,
             is_newest_state: recovery.is_newest && target == Target::Newest,
         }),
         ..Found::default()
@@ -157,6 +158,15 @@ async fn select(
     if let Some(registry) = &found.registry {
         let is_selected = |id| records.iter().any(|(own, _)| *own == id);
         found.heading += &summary::left_out(registry, selection, is_selected);
+        for (uid, history) in recovery.manifest.tenants() {
+            let is_later = |uid| !seen.contains(&uid) && registry.with_uid(uid).is_none();
+            if selection.only.is_empty()
+                && history.removed.is_none()
+                && TenantUid::parse(uid).is_some_and(is_later)
+            {
+                found.heading += &format!("Tenant {}: created later; left out.\n", history.name);
+            }
+        }
     }
     Ok(records)
 }

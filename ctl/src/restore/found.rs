@@ -47,6 +47,8 @@ pub(super) struct Timeline {
     pub(super) id: String,
     /// When it was last written, in milliseconds since 1970.
     pub(super) end_ms: u64,
+    /// How often its cluster wrote it, in milliseconds.
+    pub(super) interval_ms: u64,
     /// Whether the tenants have the newest state of the whole archive.
     pub(super) is_newest_state: bool,
 }

@@ -4,7 +4,6 @@ use super::{Error, failure, print, source::open_archive};
 use crate::{Failure, cli::ArchiveArgs};
 use holdfast_backup::continuous::{Archive, Manifest, time_text};
 use serde_json::{Value, json};
-use std::io;
 
 pub(crate) async fn list(
     args: &ArchiveArgs,
@@ -132,13 +131,5 @@ fn table(chains: &[Value]) -> String {
             .map(|(cell, width)| format!("{cell:width$}  "));
         format!("{}\n", cells.collect::<String>().trim_end())
     };
-    let plain: String = rows.iter().map(line).collect();
-    let width = holdfast_runtime::terminal::width_of(io::stdout());
-    if plain.lines().all(|line| line.chars().count() <= width) {
-        return plain;
-    }
-    let cells = rows[1..]
-        .iter()
-        .map(|row| row.iter().map(String::as_str).collect());
-    holdfast_runtime::terminal::table(&rows[0], &cells.collect::<Vec<_>>(), width)
+    rows.iter().map(line).collect()
 }

@@ -42,7 +42,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Tenants that are read or sent at once.
 const WORKERS: usize = 4;
-const DRY_RUN_MESSAGE: &str = "This was a dry run, so nothing has changed.";
+const DRY_RUN_MESSAGE: &str =
+    "This was a dry run, which checks the backup but not the target: nothing has changed.";
 
 /// Runs blocking work. At a signal, this returns without waiting for it, so that the caller removes
 /// its temporary files and the process ends.

@@ -25,7 +25,7 @@ use holdfast_node::{
 };
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use holdfast_replica::moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
-use holdfast_state::{MovePhase, TenantUid, raised_revision, renumbered_key};
+use holdfast_state::{MovePhase, TenantMode, TenantUid, raised_revision, renumbered_key};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
@@ -44,8 +44,8 @@ use crate::{
     cli::{Globals, RestoreSiteArgs},
 };
 
-/// The source counts as stopped if it has not written to the archive for this time, which is a
-/// little more than the default `--backup-interval`.
+/// The source counts as stopped if it has not written to the archive for this time. A timeline
+/// that is to serve at once must also be silent for a fifth longer than its `--backup-interval`.
 const QUIET_PERIOD_MS: u64 = 12_000;
 /// How long one step is repeated.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -117,7 +117,10 @@ impl SiteRun {
             print(DRY_RUN_MESSAGE);
             return check_none_missing(found.failures.into_iter().map(|(name, _)| name));
         }
-        self.check_source_stopped(&runtime, &found, QUIET_PERIOD_MS)?;
+        let serving = found.timeline.as_ref().filter(|it| it.is_newest_state);
+        let interval_ms = serving.map_or(0, |it| it.interval_ms);
+        let quiet_ms = QUIET_PERIOD_MS.max(interval_ms.saturating_add(interval_ms / 5));
+        self.check_source_stopped(&runtime, &found, quiet_ms)?;
         snapshot::separate(&mut found, self.source.keys.as_ref(), directory)?;
 
         // The smallest tenants come first, so that most serve early.
@@ -210,6 +213,12 @@ impl SiteRun {
         let archive = Archive::open(url, self.source.keys.clone())?.with_retries();
         let left_ms = quiet_ms.saturating_sub(now_ms().saturating_sub(timeline.end_ms));
         let deadline = Instant::now() + Duration::from_millis(left_ms);
+        if left_ms > 0 {
+            let seconds = left_ms.div_ceil(1_000);
+            print(format!(
+                "Waiting {seconds} s to see that the source is gone."
+            ));
+        }
         loop {
             if unix_ms(runtime.block_on(archive.manifest(&timeline.id))?.time()) != timeline.end_ms
             {
@@ -260,10 +269,10 @@ impl SiteRun {
             accepted_risks: self.accepted_risks,
         };
         if restore.is_present(tenant.record.uid)? {
-            return Ok("the target has it already, and keeps it unchanged".to_owned());
+            return Ok("the target has a tenant with its UID, and keeps it unchanged".to_owned());
         }
         let revision = raised_revision(tenant.contents.records.revision, now_ms());
-        let state = if tenant.is_suspended {
+        let state = if tenant.record.mode == TenantMode::Frozen {
             ", and suspended"
         } else {
             ""
@@ -280,7 +289,7 @@ fn check_none_missing(names: impl Iterator<Item = String>) -> Result<(), Error> 
         return Ok(());
     }
     Err(format!(
-        "not restored: {}. The command can be repeated",
+        "not restored: {}. The command can be repeated. If another tenant has the name, add --tenant and --new-name",
         names.join(", ")
     )
     .into())

@@ -43,9 +43,13 @@ pub(super) fn read(
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let time_ms = u64::try_from(modified.as_millis())?;
+    let single = match registry {
+        Some(_) => "",
+        None => " of one unnamed tenant, shown as default",
+    };
     let mut found = Found {
         heading: format!(
-            "Snapshot {}, written by {writer}; the file is of {}\n",
+            "Snapshot {}{single}, written by {writer}; the file was last modified {}\n",
             path.display(),
             time_text(time_ms)
         ),
@@ -122,7 +126,7 @@ fn decryptable<'a>(
             "it was saved without the tenants {names}: give --tenant=default to accept that"
         )),
         (Some(key), None) if !names.is_empty() => Err(format!(
-            "the tenants {names} are encrypted with the backup key {key}: give {}, or --tenant=default to leave them out",
+            "the tenants {names} are encrypted with the backup key {key}: give {}",
             key.envelope().map_or("--backup-key-file", |_| "--backup-key")
         )),
         // Otherwise a forged plain file would pass for an authenticated one.

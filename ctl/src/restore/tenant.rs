@@ -68,10 +68,16 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
         accepts_unnamed: args.tenant.is_none(),
         ..Selection::default()
     };
+    let advice = if is_new && args.tenant.is_none() {
+        "\nIf the backup has several tenants, name the source with --tenant."
+    } else {
+        ""
+    };
     let downloads = Downloads::new_in(&temp_dir());
     let directory = downloads.directory();
     let (contents, keys) = on_thread(move || {
-        let (tenant, file) = source.read_one(&selection, &directory)?;
+        let read = source.read_one(&selection, &directory);
+        let (tenant, file) = read.map_err(|error| format!("{error}{advice}"))?;
         let keys = Keys::read(&file)
             .map_err(|error| format!("cannot copy the backup to TMPDIR: {error}"))?;
         Ok((tenant.contents, keys))
@@ -87,6 +93,10 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
         users::check_target_auth(&target, contents.records.auth.is_enabled()).await?;
     }
     keys.check_limits(&status)?;
+    print(format!(
+        "This replaces all keys of tenant {tenant:?}, which has revision {}.",
+        status.revision
+    ));
     if args.dry_run.is_set {
         print(DRY_RUN_MESSAGE);
         return Ok(());

@@ -278,9 +278,11 @@ async fn members_need_one_new_restore_time_for_an_archive_and_a_late_one_names_t
         .unwrap()
         .display()
         .to_string();
-    let restore = |name: &str, more: &str| {
-        let _ = fs::remove_dir_all(site.path(&format!("{name}.etcd")));
-        let member = format!("--name={name} --initial-advertise-peer-urls=https://{name}.test:1");
+    let restore_in = |directory: &str, name: &str, more: &str| {
+        let _ = fs::remove_dir_all(site.path(directory));
+        let member = format!(
+            "--data-dir={directory} --name={name} --initial-advertise-peer-urls=https://{name}.test:1"
+        );
         let output = offline(
             &site,
             &format!("restore cluster {flags} {member} --initial-cluster={MEMBERS} {more}"),
@@ -291,7 +293,10 @@ async fn members_need_one_new_restore_time_for_an_archive_and_a_late_one_names_t
             .1
             .to_owned())
     };
+    let restore = |name: &str, more: &str| restore_in(name, name, more);
     assert_fails(restore("b", ""), "--restore-time is missing");
+    let old = format!("--restore-time=2026-01-01T00:00:00Z --timeline={first}");
+    assert_fails(restore("b", &old), "more than a day before");
     assert_fails(
         restore("b", &format!("--restore-time={early}")),
         "--restore-time is before",
@@ -299,9 +304,14 @@ async fn members_need_one_new_restore_time_for_an_archive_and_a_late_one_names_t
     let time = format!("--restore-time={}", passed_second().await);
     let cluster = restore("b", &time).unwrap();
     assert_eq!(restore("c", &time).unwrap(), cluster);
-    // Only members with the same tenants form a cluster.
-    let other = restore("c", &format!("{time} --exclude=acme")).unwrap();
-    assert_ne!(other.lines().next(), cluster.lines().next());
+    // Only members with the same tenants in the same state form a cluster.
+    for (directory, flag) in [("d", "--exclude=acme"), ("e", &format!("--at={early}"))] {
+        let other = restore_in(directory, "c", &format!("{time} {flag}")).unwrap();
+        assert_ne!(other.lines().next(), cluster.lines().next(), "{flag}");
+    }
+    // A second attempt with another state must not repeat the revisions of the first.
+    let again = format!("{time} --timeline={first} --at={early}");
+    assert_fails(restore("b", &again), "was used for an earlier restore");
 
     // A cluster that was restored with this time writes a new timeline.
     restart_from(
@@ -310,9 +320,10 @@ async fn members_need_one_new_restore_time_for_an_archive_and_a_late_one_names_t
         &format!("restore cluster {flags} {time}"),
     );
     server.server.terminate();
-    assert_fails(restore("c", &time), "give the --timeline that they printed");
+    let late = |flags: &str| restore_in("late", "c", flags);
+    assert_fails(late(&time), "give the --timeline that they printed");
     assert_eq!(
-        restore("c", &format!("{time} --timeline={first}")).unwrap(),
+        late(&format!("{time} --timeline={first}")).unwrap(),
         cluster
     );
 }

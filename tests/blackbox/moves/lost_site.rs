@@ -110,7 +110,8 @@ async fn restore_suspended(
     target.run(Tenant::Default, "tenant resume acme");
     let root = owner.wait_accepted().await;
     root.put(put("resumed", "")).await.unwrap();
-    for leaked in revoked {
+    // The earlier ones may be of a replaced CA.
+    if let Some(leaked) = revoked.last() {
         assert_leaked_is_refused(target, 0, leaked).await;
     }
     root
@@ -215,7 +216,7 @@ async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_rest
     // A repeated restore does not overwrite later writes.
     let client = Client::new(&target, 1, &owner);
     run(&client, "put k3 changed");
-    assert_restores(&target, &restore, "has it already");
+    assert_restores(&target, &restore, "has a tenant with its UID");
     assert!(run(&client, "get k3").contains("changed"));
     let records = client.ctl("tenant audit -w json").output().unwrap().stdout;
     assert!(
@@ -318,6 +319,22 @@ async fn a_running_source_stops_the_restore_but_a_damaged_tenant_or_a_taken_name
     );
     target.serves().await;
     assert_must_list_again(&Box::new(target.root()), seen).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the next upload"]
+async fn a_running_source_with_a_long_interval_stops_the_restore() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let options = archive.options().flag("--backup-interval=20s");
+    let (_source, target) = Box::pin(pair_with(1, options, ClusterOptions::new())).await;
+    let restore = archive.command("--tenant=inside");
+    eventually(6 * PATIENCE, "the tenant has a backup", async || {
+        let mut dry_run = target.restore_site(&format!("{restore} --dry-run"));
+        dry_run.output().unwrap().status.success().then_some(())
+    })
+    .await;
+    assert_refused(&target, &restore, "the source is not gone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

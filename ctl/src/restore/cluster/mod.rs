@@ -125,11 +125,13 @@ impl MemberRestore {
         let mut text = directory::in_new_directory(&self.config, |directory| {
             let mut found = self.read(&directory.data_dir.snap_dir())?;
             time.map_or(Ok(()), |time| time.check_after(&found))?;
+            // Afterwards, different states of a tenant would have the same revision.
+            let backup_checksum = store::checksum(&records(&found));
             let revisions = self.raise_revisions(&mut found.tenants, time)?;
             let cluster = store::RestoredCluster {
                 found: &found,
                 records: records(&found),
-                id: time.map_or(0, |time| time.unix_ms),
+                id: format!("{backup_checksum:x} {:x}", time.map_or(0, |it| it.unix_ms)),
             };
             let read = |rows: &mut RowSender| self.read_rows(&found, rows);
             Ok(store::restore(&self.config, directory, &cluster, read)? + &revisions)

@@ -24,7 +24,7 @@ pub(super) struct RestoredCluster<'a> {
     /// All state records.
     pub(super) records: Vec<(Bytes, Bytes)>,
     /// Distinguishes restores of the same contents.
-    pub(super) id: u64,
+    pub(super) id: String,
 }
 
 /// Takes the rows of the new cluster, in the order of tenants and revisions.
@@ -108,13 +108,12 @@ fn bootstrap_member(
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
     let token = format!(
-        "{} restored from {:x} with {} keys and records {:x}, strict: {}, {:x}",
+        "{} restored from {:x} with {} keys and records {:x}, strict: {}, {id}",
         config.initial_cluster_token,
         contents.origin.cluster_id,
         contents.keys,
         checksum(records),
         config.profile == Profile::Strict,
-        id
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
     let (store, opened) = Store::open(&data_dir.store_dir(), store_options(directory))?;
@@ -156,7 +155,7 @@ fn bootstrap_member(
 
 /// A checksum of the state records: revisions, leases, users and so on. The file's own hash cannot
 /// be used, because it differs even between members with the same state.
-fn checksum(records: &[(Bytes, Bytes)]) -> u32 {
+pub(super) fn checksum(records: &[(Bytes, Bytes)]) -> u32 {
     let all = records.iter();
     all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, key), value))
 }

@@ -6,7 +6,6 @@ use std::{fs::File, path::PathBuf};
 
 use holdfast_backup::continuous::time_text;
 use holdfast_config::{Config, Profile};
-use holdfast_storage::crc32c;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::restore::{Error, found::Found, now_ms, source::Location};
@@ -19,7 +18,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 300_000;
 /// The time that identifies the restore of a cluster.
 pub(super) struct RestoreTime {
     pub(super) unix_ms: u64,
-    /// An empty file beside the snapshot, which shows that this member has used a given time.
+    /// An empty file beside the data directory, which shows that it has had a given time.
     receipt: Option<PathBuf>,
     /// Whether the time was given, and the timeline was not.
     must_follow_timeline: bool,
@@ -59,17 +58,12 @@ impl RestoreTime {
             } => {}
             _ if time.unix_ms + AGE_MAX_MS < now => return Err(refused("is more than a day old")),
             Location::Archive { .. } => time.must_follow_timeline = true,
-            Location::File(path, _) => {
-                let member = crc32c(0, config.name.as_bytes());
-                let name = format!(".holdfast-restored-{}-{member:x}", time.unix_ms);
-                time.receipt = Some(std::path::absolute(path)?.with_file_name(name));
-            }
+            Location::File(..) => {}
         }
-        if time
-            .receipt
-            .as_ref()
-            .is_some_and(|receipt| receipt.exists())
-        {
+        let data_dir = std::path::absolute(&config.data_dir)?;
+        let name = data_dir.file_name().unwrap_or_default().display();
+        let receipt = data_dir.with_file_name(format!(".{name}-restored-{}", time.unix_ms));
+        if time.receipt.insert(receipt).exists() {
             return Err(refused("was used for an earlier restore of this member"));
         }
         Ok(Some(time))
@@ -86,16 +80,19 @@ impl RestoreTime {
                     it.id
                 )))
             }
+            Some(it) if self.unix_ms + AGE_MAX_MS < it.end_ms => {
+                Err(refused("is more than a day before the end of the timeline"))
+            }
             _ => Ok(()),
         }
     }
 
     /// Records that the member was restored, and returns advice for the operator.
     pub(super) fn finish(&self) -> &'static str {
-        // The snapshot may be on a read-only medium.
+        // The directory's owner may be unable to write beside it.
         match self.receipt.as_ref().map(File::create_new) {
             Some(Err(_)) => {
-                "Never use this --restore-time for another restore: it cannot be recorded beside the snapshot.\n"
+                "Never use this --restore-time for another restore: it cannot be recorded beside the data directory.\n"
             }
             Some(Ok(_)) | None => "",
         }
