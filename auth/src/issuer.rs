@@ -32,8 +32,8 @@ pub struct Issuer {
     /// Its public keys. Without them, each member fetches the keys.
     pub keys: Option<IssuerKeys>,
     /// False only for an issuer that was last changed at format level 1, when its clients could
-    /// select the tenant by name alone. A log may begin with such an issuer, but a member refuses to
-    /// serve a state that has one.
+    /// select the tenant by name alone. A log may begin with such an issuer, but a member refuses
+    /// to serve a state that has one.
     pub requires_uid: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Compares authorization with a simple model, for random histories of users and roles and random
-//! requests. The model merges no ranges: it checks single keys. Both wrong grants and wrong refusals
-//! are detected.
+//! requests. The model merges no ranges: it checks single keys. Both wrong grants and wrong
+//! refusals are detected.
 //!
 //! Keys are words of up to three letters from a small alphabet, so that ranges often meet, overlap
 //! or leave gaps of one key. `HOLDFAST_SEED` repeats a run; a failure prints it.

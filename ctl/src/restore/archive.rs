@@ -1,7 +1,7 @@
 //! Reads one timeline of an archive.
 //!
-//! Keys, leases and users are those of the chosen second. CAs, revocations and mode are those at the
-//! end of the timeline, because an earlier state is often chosen after credentials have leaked.
+//! Keys, leases and users are those of the chosen second. CAs, revocations and mode are those at
+//! the end of the timeline, because an earlier state is often chosen after credentials have leaked.
 
 use std::{collections::HashMap, path::Path, sync::Arc};
 

@@ -2,8 +2,8 @@
 //!
 //! This program reads the backup with the caller's own access to it, and sends the contents as a
 //! root of the tenant. So a restore gives no user a new permission. The cluster calls this a
-//! *rollback*: the contents are first staged, which means uploaded in numbered parts without effect.
-//! A commit then makes the cluster apply them.
+//! *rollback*: the contents are first staged, which means uploaded in numbered parts without
+//! effect. A commit then makes the cluster apply them.
 
 use std::{
     collections::HashMap,

@@ -145,7 +145,8 @@ impl HealthEvaluator {
     }
 
     /// Returns the verdict after this round, and the report for the peers.
-    /// [`crate::health::TransferPolicy::count_round`] fills in the report's fields about leadership.
+    /// [`crate::health::TransferPolicy::count_round`] fills in the report's fields about
+    /// leadership.
     pub fn evaluate(&mut self, round: &Round) -> (Verdict, HealthReport) {
         self.record(round);
         // After a fault, the member stays degraded for a while, but only if a majority can serve

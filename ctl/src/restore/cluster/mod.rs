@@ -93,7 +93,8 @@ impl MemberRestore {
     /// Reads the tenants of the new cluster, and prints the summary.
     fn read(&self, directory: &Path) -> Result<Found, Error> {
         let mut found = self.source.read(&self.selection, directory)?;
-        // An importing `default` keeps its users, and must not prevent the restore of other tenants.
+        // An importing `default` keeps its users, and must not prevent the restore of other
+        // tenants.
         let has_others = found.tenants.len() > 1;
         found.require(|it| {
             let is_restorable = !it.lacks_keys || (it.id == TenantId::DEFAULT && has_others);

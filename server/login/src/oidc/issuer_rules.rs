@@ -150,7 +150,8 @@ impl<'a> IssuerRules<'a> {
         }
     }
 
-    /// Checks an issuer that is to be applied to `auth`. `requires_uid` is what the request declares.
+    /// Checks an issuer that is to be applied to `auth`. `requires_uid` is what the request
+    /// declares.
     ///
     /// # Errors
     /// [`IssuerError`]

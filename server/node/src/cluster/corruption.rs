@@ -210,7 +210,8 @@ impl Node {
     ) -> Result<(), &'static str> {
         let mut holders = self.peers_with_intact_copy(tenant.id);
         holders.remove(&source);
-        // A follower that needs this member's snapshot cannot catch up before this repair has ended.
+        // A follower that needs this member's snapshot cannot catch up before this repair has
+        // ended.
         for follower in self.raft.group.progress() {
             if follower.needs_snapshot {
                 holders.remove(&follower.id);

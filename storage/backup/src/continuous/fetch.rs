@@ -1,5 +1,5 @@
-//! Downloads a batch of chains. Each object of the stream is read once for the whole batch, and only
-//! in the ranges that the batch needs.
+//! Downloads a batch of chains. Each object of the stream is read once for the whole batch, and
+//! only in the ranges that the batch needs.
 //!
 //! An increment names the part before it. So a chain ends at its first lost section, and an object
 //! that has no section of it may be lost without harm.
@@ -17,8 +17,8 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
-/// The [`Chain::weight`] of a batch, unless it is a single chain. It bounds the temporary space, and
-/// the memory for the descriptions of sections to about 80 MB.
+/// The [`Chain::weight`] of a batch, unless it is a single chain. It bounds the temporary space,
+/// and the memory for the descriptions of sections to about 80 MB.
 pub(crate) const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 30 };
 /// One request reads several sections, up to this size, if they are at most `GAP_BYTES_MAX` apart.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;

@@ -1,5 +1,5 @@
-//! The contents of the parts of a chain. A full backup and an increment have the same format: a sequence of
-//! protobuf messages, each preceded by its length.
+//! The contents of the parts of a chain. A full backup and an increment have the same format: a
+//! sequence of protobuf messages, each preceded by its length.
 
 use crate::continuous::clock::RevisionMark;
 use crate::file::{ReadAt, TemporaryFile, check_room};

@@ -1,8 +1,8 @@
 //! The manifest: the list of all backups in a timeline. It has a [`History`] for each tenant, which
 //! consists of [`Chain`]s.
 //!
-//! An object of the stream has the manifest's changes. Its creation is the commit: an object is part
-//! of a backup only if the stream has its hash.
+//! An object of the stream has the manifest's changes. Its creation is the commit: an object is
+//! part of a backup only if the stream has its hash.
 
 use crate::continuous::ArchiveError;
 use crate::continuous::clock::{Period, Stamp, time_text, unix_ms};

@@ -28,8 +28,8 @@ impl Chain {
         slot(time_ms) > slot(started_at_ms + interval_ms / 2) || was_clock_set_back
     }
 
-    /// The tenant id, revisions and hash that identify the chain's state. `None` unless the chain is
-    /// an intact full backup without increments.
+    /// The tenant id, revisions and hash that identify the chain's state. `None` unless the chain
+    /// is an intact full backup without increments.
     fn single_state(&self) -> Option<(u32, [i64; 2], u64)> {
         let Part {
             revision,

@@ -3,7 +3,8 @@
 //!
 //! An object is created only if its number is unused, so two leaders cannot overwrite each other.
 //! It consists of *pieces*, each encrypted and checked alone: a directory, the manifest, and the
-//! sections. So a reader downloads only the pieces that it needs, and damage in one spoils no other.
+//! sections. So a reader downloads only the pieces that it needs, and damage in one spoils no
+//! other.
 
 use crate::continuous::clock::Stamp;
 use crate::continuous::store::message_hash;
@@ -247,7 +248,8 @@ impl Archive {
     /// The newest manifest of a timeline that can be read.
     ///
     /// # Errors
-    /// [`ArchiveError::NotFound`] if it has none. [`ArchiveError::Level`] if it needs a newer release.
+    /// [`ArchiveError::NotFound`] if it has none. [`ArchiveError::Level`] if it needs a newer
+    /// release.
     pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
         Ok(self.readable_manifest(timeline).await?.manifest)
     }

@@ -43,8 +43,8 @@ impl Archive {
         Ok(!self.timelines().await?.is_empty() || !self.timelines_in("").await?.is_empty())
     }
 
-    /// When release 0.2.0 last wrote its backups at this URL, in milliseconds since the epoch. It is
-    /// 0 if none of them can be read, as after their key was retired.
+    /// When release 0.2.0 last wrote its backups at this URL, in milliseconds since the epoch. It
+    /// is 0 if none of them can be read, as after their key was retired.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -97,8 +97,8 @@ impl Archive {
         Ok(Timelines::read(self).await?.newest())
     }
 
-    /// The value of [`super::Manifest::ancestors`] for a child of `parent`. It is empty if that cannot be
-    /// read.
+    /// The value of [`super::Manifest::ancestors`] for a child of `parent`. It is empty if that
+    /// cannot be read.
     pub(crate) async fn ancestors_of(&self, parent: &str) -> Vec<String> {
         let (Ok(manifest), Ok(mut all)) = (self.manifest(parent).await, self.timelines().await)
         else {

@@ -211,8 +211,8 @@ impl Repair {
     }
 
     /// Applies the first waiting command to `state` and to the store. Returns `false` instead if
-    /// [`Machine::finish_repair`] is due: few commands are left, and all are newer than this attempt.
-    /// So no client has seen a later state on this member.
+    /// [`Machine::finish_repair`] is due: few commands are left, and all are newer than this
+    /// attempt. So no client has seen a later state on this member.
     ///
     /// # Errors
     /// [`RepairError`].

@@ -82,8 +82,8 @@ pub enum TenantChange {
     Reset {
         /// The tenant. A repeated command finds no tenant with this number.
         id: TenantId,
-        /// The tenant continues [`crate::REVISION_STEP`] above this. The proposer chooses it so that
-        /// the sum is the [`crate::raised_revision`].
+        /// The tenant continues [`crate::REVISION_STEP`] above this. The proposer chooses it so
+        /// that the sum is the [`crate::raised_revision`].
         last_revision: u64,
         /// Its revocations, as far as any member can read them. Without them, a revoked
         /// certificate of `root` could roll the tenant back, or replace its CAs.

@@ -43,8 +43,8 @@ pub enum MoveStep {
     /// Add to [`Move::accepted_risks`].
     Accept(u32),
     /// Serve again with a higher revision, although the target may have opened. It has an effect
-    /// only in this phase, which is the one that the administrator has seen. The second field is the
-    /// time of [`crate::ImportStep::RaiseRevision`].
+    /// only in this phase, which is the one that the administrator has seen. The second field is
+    /// the time of [`crate::ImportStep::RaiseRevision`].
     ForceOpen(MovePhase, Option<u64>),
     /// Change when the moved copy is removed, unless an administrator has changed that meanwhile.
     Keep {

@@ -1,4 +1,5 @@
-//! Requests beyond the table of attacks: those that need old revisions or any method, and random ones.
+//! Requests beyond the table of attacks: those that need old revisions or any method, and random
+//! ones.
 
 use super::{Keys, Request};
 use bytes::Bytes;

@@ -192,8 +192,8 @@ impl BackupSource {
     }
 }
 
-/// Whether an increment can lead from `last` to `next`. An import begins at revision 1, and its rows
-/// before the compaction are no history.
+/// Whether an increment can lead from `last` to `next`. An import begins at revision 1, and its
+/// rows before the compaction are no history.
 fn continues(last: &Part, next: &Part) -> bool {
     last.is_importing == next.is_importing && !(last.revision == 1 && next.compacted > 1)
 }

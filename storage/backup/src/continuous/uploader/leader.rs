@@ -1,8 +1,8 @@
 //! The backup work of one leader in one term.
 //!
 //! In each *round*, the leader collects the changes of all tenants, and writes them as the next
-//! object of the stream. Between rounds, it does the *upkeep*: it renews old chains by full backups,
-//! and verifies chains by reading them back.
+//! object of the stream. Between rounds, it does the *upkeep*: it renews old chains by full
+//! backups, and verifies chains by reading them back.
 
 use super::leader_context::LeaderContext;
 use super::takeover::SUPERSEDED;

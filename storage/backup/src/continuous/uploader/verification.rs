@@ -255,7 +255,8 @@ impl LeaderContext {
         attempts
     }
 
-    /// The two times are those of the wall clock and the monotonic clock at the start of the verification.
+    /// The two times are those of the wall clock and the monotonic clock at the start of the
+    /// verification.
     fn record_attempt(
         &self,
         DueChain {
