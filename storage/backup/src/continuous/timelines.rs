@@ -13,8 +13,8 @@ pub const OLD_BACKUPS: &str = "0.2.0";
 /// The manifest of each timeline, or why it cannot be read.
 pub(crate) struct Timelines {
     all: BTreeMap<String, Result<ReadableManifest, ArchiveError>>,
-    /// See [`Archive::old_backups_until`].
-    old_until_ms: Option<u64>,
+    /// The last manifests of release 0.2.0, each with the id of its timeline.
+    old: Vec<(String, OldManifest)>,
 }
 
 /// All that is read of a manifest of release 0.2.0.
@@ -22,8 +22,16 @@ pub(crate) struct Timelines {
 struct OldManifest {
     #[prost(fixed64, tag = "2")]
     cluster_id: u64,
+    #[prost(uint64, tag = "4")]
+    term: u64,
     #[prost(message, repeated, tag = "6")]
     periods: Vec<Period>,
+}
+
+impl OldManifest {
+    fn time_ms(&self) -> u64 {
+        self.periods.last().map_or(0, |last| unix_ms(last.to))
+    }
 }
 
 impl Archive {
@@ -49,8 +57,8 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError`].
     pub async fn old_backups_until(&self) -> Result<Option<u64>, ArchiveError> {
-        let until = |it: &OldManifest| it.periods.last().map_or(0, |last| unix_ms(last.to));
-        Ok(self.old_manifests().await?.iter().map(until).max())
+        let all = self.old_manifests().await?;
+        Ok(all.iter().map(|(_, it)| it.time_ms()).max())
     }
 
     /// Whether the key opens backups that release 0.2.0 has made of this cluster.
@@ -59,21 +67,22 @@ impl Archive {
     /// [`ArchiveError`].
     pub async fn has_old_backups_of(&self, cluster_id: u64) -> Result<bool, ArchiveError> {
         let all = self.old_manifests().await?;
-        Ok(all.iter().any(|it| it.cluster_id == cluster_id))
+        Ok(all.iter().any(|(_, it)| it.cluster_id == cluster_id))
     }
 
     /// The last manifests of each timeline of release 0.2.0. An unreadable one is empty.
-    async fn old_manifests(&self) -> Result<Vec<OldManifest>, ArchiveError> {
+    async fn old_manifests(&self) -> Result<Vec<(String, OldManifest)>, ArchiveError> {
         let mut all = Vec::new();
         for id in self.timelines_in("").await? {
             let directory = format!("{id}/manifest");
             let listed = self.list_numbered(&directory).await?;
             for (number, bytes) in listed.into_iter().rev().take(3) {
                 let name = format!("{directory}/{number:012}");
-                all.push(match self.read_message(&name, bytes).await {
+                let manifest = match self.read_message(&name, bytes).await {
                     Err(ArchiveError::Object { .. }) => OldManifest::default(),
                     manifest => manifest?,
-                });
+                };
+                all.push((id.clone(), manifest));
             }
         }
         Ok(all)
@@ -119,8 +128,8 @@ impl Timelines {
                 manifest => all.insert(id, manifest),
             };
         }
-        let old_until_ms = archive.old_backups_until().await?;
-        Ok(Timelines { all, old_until_ms })
+        let old = archive.old_manifests().await?;
+        Ok(Timelines { all, old })
     }
 
     /// The end and the id of the readable timeline that was written last.
@@ -134,12 +143,17 @@ impl Timelines {
         self.last_end().map(|(_, id)| id)
     }
 
-    /// The end of release 0.2.0's backups, if they are the newest.
+    /// The end of release 0.2.0's backups, if they are the newest. In a timeline that both releases
+    /// have written, the Raft term decides, because a leader's clock may have been wrong.
     fn newer_old_backups(&self) -> Option<u64> {
-        let is_newer = |until: &u64| {
-            self.all.is_empty() || self.last_end().is_some_and(|(end, _)| end < *until)
+        let last = self.last_end();
+        let is_newer = |(id, old): &&(String, OldManifest)| match (self.all.get(id), last) {
+            (Some(Ok(own)), _) if own.manifest.term > old.term => false,
+            (_, Some((end, last_id))) => last_id == id || end < old.time_ms(),
+            (_, None) => self.all.is_empty(),
         };
-        self.old_until_ms.filter(is_newer)
+        let newer = self.old.iter().filter(is_newer);
+        newer.map(|(_, old)| old.time_ms()).max()
     }
 
     /// The timelines that the one that was written last does not continue.

@@ -2,6 +2,7 @@
 
 use super::world::{State, World, recover};
 use super::{ACME, backed_up, disks, revision_at, write};
+use crate::continuous::clock::Period;
 use crate::continuous::manifest::timeline_name;
 use crate::continuous::{Recovery, Target};
 use futures::TryStreamExt;
@@ -10,6 +11,7 @@ use holdfast_storage::level::{OLDEST_LEVEL, TIMELINE_CLAIMS_LEVEL};
 use holdfast_storage::{Change, TenantId};
 use prost::Message;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A world whose tenants have the numbers and UIDs from 2 to `last`, and need no renewal.
@@ -190,23 +192,34 @@ async fn only_the_last_empty_file_counts_as_a_reserved_name() {
     world.assert_current().await;
 }
 
-#[tokio::test]
-async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
+/// Writes a manifest of release 0.2.0, and returns its path.
+async fn write_old_manifest(world: &World, timeline: u128, term: u64, offset_ms: i64) -> PathBuf {
     #[derive(Message)]
     struct OldManifest {
+        #[prost(uint64, tag = "4")]
+        term: u64,
         #[prost(message, repeated, tag = "6")]
-        periods: Vec<crate::continuous::clock::Period>,
+        periods: Vec<Period>,
     }
-    let mut world = backed_up().await;
     let mut periods = world.manifest().await.periods;
-    periods.last_mut().unwrap().to += 5_000;
-    let name = format!("{}/manifest/000000000001", timeline_name(1));
-    let old = OldManifest { periods };
+    let end = &mut periods.last_mut().unwrap().to;
+    *end = end.saturating_add_signed(offset_ms);
+    let name = format!("{}/manifest/000000000001", timeline_name(timeline));
+    let old = OldManifest { term, periods };
     assert!(world.archive().create(&name, &old).await.unwrap());
-    let open = async |world: &World| {
-        Recovery::open(world.archive(), None, world.folder.path().to_owned()).await
-    };
-    let refusal = open(&world).await.err().unwrap().to_string();
+    world.folder.path().join(name)
+}
+
+async fn open_newest(world: &World) -> Result<Recovery, String> {
+    let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned());
+    opened.await.map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
+    let mut world = backed_up().await;
+    let old = write_old_manifest(&world, 1, 1, 5_000).await;
+    let refusal = open_newest(&world).await.err().unwrap();
     assert!(refusal.contains("those of Holdfast 0.2.0"), "{refusal}");
     assert!(!world.open(world.timeline().id).await.unwrap().is_newest);
 
@@ -215,6 +228,17 @@ async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
         write(&world).await;
         world.round().await;
     }
-    assert!(open(&world).await.unwrap().is_newest);
-    assert!(world.folder.path().join(name).exists());
+    assert!(open_newest(&world).await.unwrap().is_newest);
+    assert!(old.exists());
+}
+
+#[tokio::test]
+async fn in_a_timeline_of_both_releases_the_later_term_is_newer_whatever_the_clocks_say() {
+    for (is_old_later, offset_ms) in [(false, 600_000), (true, -600_000)] {
+        let world = backed_up().await;
+        let own = world.manifest().await.term;
+        let term = if is_old_later { own + 1 } else { own - 1 };
+        write_old_manifest(&world, world.timeline().id, term, offset_ms).await;
+        assert_eq!(open_newest(&world).await.is_err(), is_old_later);
+    }
 }
