@@ -455,8 +455,8 @@ impl Leader {
                 next.milestones.push(Milestone { number, time });
             }
         }
-        let (manifest, (sections, _)) =
-            (next.clone(), std::mem::take(&mut *shared.sections.lock()));
+        let manifest = next.clone();
+        let sections = std::mem::take(&mut *shared.sections.lock()).encoded;
         next.number += 1;
         drop(next);
         let changes = previous.map(|previous| manifest.clone().changes_since(previous));

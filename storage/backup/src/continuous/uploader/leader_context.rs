@@ -13,6 +13,14 @@ use std::sync::atomic::AtomicBool;
 /// The sections of one object are in memory. Beyond this, increments get objects of their own.
 const SECTIONS_BYTES_MAX: usize = 32 << 20;
 
+/// The sections that wait for the next object.
+#[derive(Default)]
+pub(super) struct PendingSections {
+    /// Each with the number of its tenant.
+    pub(super) encoded: Vec<(u32, Vec<u8>)>,
+    total_bytes: usize,
+}
+
 /// What the tasks of a leader share.
 pub(super) struct LeaderContext {
     pub(super) uploader: Arc<Uploader>,
@@ -21,9 +29,8 @@ pub(super) struct LeaderContext {
     pub(super) alignment: ClockAlignment,
     /// The manifest of the next object of the stream.
     pub(super) manifest: Mutex<Manifest>,
-    /// The encoded sections of that object with their tenants' numbers, and their total size. They
-    /// change only while `manifest` is locked.
-    pub(super) sections: Mutex<(Vec<(u32, Vec<u8>)>, usize)>,
+    /// The sections of that object. They change only while `manifest` is locked.
+    pub(super) sections: Mutex<PendingSections>,
     /// Whether the verification could not read the newest manifest.
     pub(super) needs_checkpoint: AtomicBool,
     /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
@@ -79,7 +86,7 @@ impl LeaderContext {
     }
 
     pub(super) fn has_room_for_section(&self) -> bool {
-        self.sections.lock().1 < SECTIONS_BYTES_MAX
+        self.sections.lock().total_bytes < SECTIONS_BYTES_MAX
     }
 
     /// Adds an increment of this size to the next object, and to the tenant's newest chain.
@@ -98,9 +105,9 @@ impl LeaderContext {
             object: None,
             ..section.part
         };
-        let (sections, total_bytes) = &mut *self.sections.lock();
-        *total_bytes += encoded.len();
-        sections.push((chain.tenant_id, encoded));
+        let mut sections = self.sections.lock();
+        sections.total_bytes += encoded.len();
+        sections.encoded.push((chain.tenant_id, encoded));
     }
 
     /// Deletes what a written manifest no longer needs.
