@@ -9,6 +9,7 @@ use crate::{
 use anyhow::Result;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use rustix::process::Signal;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::sleep;
 
 const ROLLOUTS: [(&str, Release); 3] = [
@@ -31,6 +32,7 @@ pub(crate) async fn run(world: &World) {
             .check("upgrade", upgrade(world, cluster).await);
     });
     futures::future::join_all(upgrades).await;
+    world.is_upgrading.store(false, Relaxed);
 }
 
 async fn upgrade(world: &World, cluster: &Cluster) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::{
 use anyhow::{Result, ensure};
 use rand::RngExt;
 use serde_json::Value;
-use std::{fs, time::Duration};
+use std::{fs, sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::time::sleep;
 
 /// With the pause of `retry`, this is half of the interval between two uploads.
@@ -53,6 +53,14 @@ pub(super) fn newest_revision(list: &Value, uid: &str) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
+/// No tenant during the upgrade, because this release does not read the archive of release 0.2.0.
+fn choose_backed_up(activity: &mut Activity, claim: Claim) -> Option<Subject> {
+    if activity.world.is_upgrading.load(Relaxed) {
+        return None;
+    }
+    Subject::choose(activity, claim)
+}
+
 /// Waits for a backup that is newer than this call. Returns its archive's flags and its revision.
 async fn next_backup(subject: &Subject) -> Result<(String, i64)> {
     let (present, uid) = (subject.revision().await?, &subject.tenant.uid);
@@ -77,7 +85,7 @@ pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
     } else {
         (Claim::Nothing, "")
     };
-    let Some(subject) = Subject::choose(activity, claim) else {
+    let Some(subject) = choose_backed_up(activity, claim) else {
         return Ok(Outcome::Abandoned);
     };
     let (archive, revision) = next_backup(&subject).await?;
@@ -102,7 +110,7 @@ pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
 /// Loses one tenant instead of a site: copies its archive, removes the tenant from its cluster, and
 /// restores the copy. The command would refuse the archive itself, which is still written.
 pub(super) async fn restore_into_other_cluster(activity: &mut Activity) -> Result<Outcome> {
-    let Some(subject) = Subject::choose(activity, Claim::Everything) else {
+    let Some(subject) = choose_backed_up(activity, Claim::Everything) else {
         return Ok(Outcome::Abandoned);
     };
     let (world, tenant, source) = (&subject.world, &subject.tenant, subject.home());

@@ -19,7 +19,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
 };
 
 pub(crate) struct World {
@@ -29,6 +29,8 @@ pub(crate) struct World {
     pub(crate) services: Services,
     pub(crate) pace: Pace,
     pub(crate) latencies: Latencies,
+    /// Whether a cluster may still run the previous release.
+    pub(crate) is_upgrading: AtomicBool,
 }
 
 impl World {
@@ -38,6 +40,7 @@ impl World {
         let create = |index| Cluster::create(index, &options, &services, &journal);
         let clusters = [create(0).await?, create(1).await?];
         Ok(Arc::new(Self {
+            is_upgrading: options.upgrades().into(),
             options,
             journal,
             clusters,
