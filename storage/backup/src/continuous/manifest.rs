@@ -67,6 +67,9 @@ pub struct Manifest {
     /// The time between two objects while the cluster runs, in milliseconds.
     #[prost(uint64, tag = "16")]
     pub interval_ms: u64,
+    /// The number of release 0.2.0's last manifest in this timeline when the leader began, or 0.
+    #[prost(uint64, tag = "17")]
+    pub(crate) old_number: u64,
 }
 
 /// A checkpoint, and when it was written.

@@ -3,7 +3,7 @@
 use crate::continuous::clock::{Period, time_text, unix_ms};
 use crate::continuous::manifest::timeline_name;
 use crate::continuous::stream::{PREFIX, ReadableManifest};
-use crate::continuous::{Archive, ArchiveError};
+use crate::continuous::{Archive, ArchiveError, Manifest};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ pub const OLD_BACKUPS: &str = "0.2.0";
 /// The manifest of each timeline, or why it cannot be read.
 pub(crate) struct Timelines {
     all: BTreeMap<String, Result<ReadableManifest, ArchiveError>>,
-    /// The last manifests of release 0.2.0, each with the id of its timeline.
-    old: Vec<(String, OldManifest)>,
+    /// The last manifests of release 0.2.0, each with the id of its timeline and its number.
+    old: Vec<(String, u64, OldManifest)>,
 }
 
 /// All that is read of a manifest of release 0.2.0.
@@ -58,7 +58,7 @@ impl Archive {
     /// [`ArchiveError`].
     pub async fn old_backups_until(&self) -> Result<Option<u64>, ArchiveError> {
         let all = self.old_manifests().await?;
-        Ok(all.iter().map(|(_, it)| it.time_ms()).max())
+        Ok(all.iter().map(|(.., it)| it.time_ms()).max())
     }
 
     /// Whether the key opens backups that release 0.2.0 has made of this cluster.
@@ -67,22 +67,29 @@ impl Archive {
     /// [`ArchiveError`].
     pub async fn has_old_backups_of(&self, cluster_id: u64) -> Result<bool, ArchiveError> {
         let all = self.old_manifests().await?;
-        Ok(all.iter().any(|(_, it)| it.cluster_id == cluster_id))
+        Ok(all.iter().any(|(.., it)| it.cluster_id == cluster_id))
+    }
+
+    /// The numbers and sizes of release 0.2.0's manifests in a timeline, ascending.
+    pub(crate) async fn list_old_manifests(
+        &self,
+        id: &str,
+    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
+        self.list_numbered(&format!("{id}/manifest")).await
     }
 
     /// The last manifests of each timeline of release 0.2.0. An unreadable one is empty.
-    async fn old_manifests(&self) -> Result<Vec<(String, OldManifest)>, ArchiveError> {
+    async fn old_manifests(&self) -> Result<Vec<(String, u64, OldManifest)>, ArchiveError> {
         let mut all = Vec::new();
         for id in self.timelines_in("").await? {
-            let directory = format!("{id}/manifest");
-            let listed = self.list_numbered(&directory).await?;
+            let listed = self.list_old_manifests(&id).await?;
             for (number, bytes) in listed.into_iter().rev().take(3) {
-                let name = format!("{directory}/{number:012}");
+                let name = format!("{id}/manifest/{number:012}");
                 let manifest = match self.read_message(&name, bytes).await {
                     Err(ArchiveError::Object { .. }) => OldManifest::default(),
                     manifest => manifest?,
                 };
-                all.push((id.clone(), manifest));
+                all.push((id.clone(), number, manifest));
             }
         }
         Ok(all)
@@ -143,17 +150,25 @@ impl Timelines {
         self.last_end().map(|(_, id)| id)
     }
 
-    /// The end of release 0.2.0's backups, if they are the newest. In a timeline that both releases
-    /// have written, the Raft term decides, because a leader's clock may have been wrong.
+    /// The end of release 0.2.0's backups, if they may be the newest.
+    ///
+    /// In a timeline that both releases have written, a manifest is older if the last leader saw it
+    /// when it began. Otherwise term and time must both say so: a clock may have been wrong, and
+    /// terms repeat after disks were reverted.
     fn newer_old_backups(&self) -> Option<u64> {
-        let last = self.last_end();
-        let is_newer = |(id, old): &&(String, OldManifest)| match (self.all.get(id), last) {
-            (Some(Ok(own)), _) if own.manifest.term > old.term => false,
-            (_, Some((end, last_id))) => last_id == id || end < old.time_ms(),
-            (_, None) => self.all.is_empty(),
+        let is_newer = |(id, number, old): &&(String, u64, OldManifest)| {
+            let precedes = |own: &Manifest| {
+                *number <= own.old_number
+                    || (old.term < own.term && old.time_ms() <= unix_ms(own.time()))
+            };
+            match (self.all.get(id), self.last_end()) {
+                (Some(Ok(own)), _) if precedes(&own.manifest) => false,
+                (_, Some((end, last_id))) => last_id == id || end < old.time_ms(),
+                (_, None) => self.all.is_empty(),
+            }
         };
         let newer = self.old.iter().filter(is_newer);
-        newer.map(|(_, old)| old.time_ms()).max()
+        newer.map(|(.., old)| old.time_ms()).max()
     }
 
     /// The timelines that the one that was written last does not continue.

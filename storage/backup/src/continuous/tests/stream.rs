@@ -233,12 +233,19 @@ async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
 }
 
 #[tokio::test]
-async fn in_a_timeline_of_both_releases_the_later_term_is_newer_whatever_the_clocks_say() {
-    for (is_old_later, offset_ms) in [(false, 600_000), (true, -600_000)] {
-        let world = backed_up().await;
-        let own = world.manifest().await.term;
-        let term = if is_old_later { own + 1 } else { own - 1 };
+async fn a_manifest_of_release_0_2_0_is_older_if_a_leader_saw_it_or_if_term_and_time_agree() {
+    for (term_offset, offset_ms) in [(-1, -600_000), (-1, 600_000), (1, -600_000)] {
+        let mut world = backed_up().await;
+        let term = world
+            .manifest()
+            .await
+            .term
+            .saturating_add_signed(term_offset);
         write_old_manifest(&world, world.timeline().id, term, offset_ms).await;
-        assert_eq!(open_newest(&world).await.is_err(), is_old_later);
+        let is_older = term_offset < 0 && offset_ms < 0;
+        assert_eq!(open_newest(&world).await.is_ok(), is_older);
+        world.elect();
+        world.round().await;
+        assert!(open_newest(&world).await.unwrap().is_newest);
     }
 }
