@@ -200,13 +200,24 @@ impl Side {
 
     /// Kills the only member, and starts it with the result of a restore. Returns its output.
     pub(crate) fn restore(&mut self, arguments: &str) -> String {
+        self.restore_by(ctl(self.folder.path(), arguments))
+    }
+
+    /// Like [`Self::restore`], but keeps revisions and history.
+    #[cfg(feature = "all")]
+    pub(crate) fn restore_with_history(&mut self, arguments: &str) {
+        let mut command = ctl(self.folder.path(), arguments);
+        crate::data::with_history(&mut command);
+        self.restore_by(command);
+    }
+
+    fn restore_by(&mut self, mut command: Command) -> String {
         if !self.cluster.running().is_empty() {
             self.cluster.kill(0);
         }
         self.cluster.wipe(0);
         let member = self.cluster.member(0);
         let (name, url) = (member.name(), member.peer_url());
-        let mut command = ctl(self.folder.path(), arguments);
         command
             .arg(format!("--name={name}"))
             .arg(format!("--initial-cluster={name}={url}"))

@@ -130,7 +130,7 @@ impl Content {
             Content::Record(RecordKind::Revision) => (
                 "revision",
                 [Copied, Converted, Copied, Converted, Converted, LeftOut, Converted],
-                "A rollback raises it.",
+                "A rollback raises it. So does a restore in profile strict, which then compacts.",
             ),
             Content::Record(RecordKind::Compacted) => (
                 "compacted revision",

@@ -142,7 +142,7 @@ async fn copy_by_file(
         }
         return;
     }
-    restored.restore(&format!("snapshot restore {file}"));
+    restored.restore_with_history(&format!("snapshot restore {file}"));
     table
         .check("etcd file", original, &Location::new(restored, None))
         .await;
@@ -196,7 +196,7 @@ async fn copy_platform(
     let file = source.path("all.db").display().to_string();
     let platform = Location::new(source, None);
     platform.run(&format!("snapshot save {file}")).unwrap();
-    restored.restore(&format!("snapshot restore {file} {}", archive.key()));
+    restored.restore_with_history(&format!("snapshot restore {file} {}", archive.key()));
     for original in originals {
         table
             .check("platform file", original, &original.on(restored))
@@ -210,7 +210,7 @@ async fn copy_platform(
         error.contains("no backup of its unfinished import"),
         "{error}"
     );
-    restored.restore(&format!("{restore} --exclude=importing"));
+    restored.restore_with_history(&format!("{restore} --exclude=importing"));
     for original in originals {
         let copy = original.on(restored);
         if original.sample == Sample::Importing {
