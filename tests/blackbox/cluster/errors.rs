@@ -152,23 +152,21 @@ async fn a_member_with_a_full_log_disk_sends_clients_to_other_members() {
     disk.fill();
     let value = "v".repeat(500_000);
     let no_room = "etcdserver: no space left on the log's disk";
-    within(Duration::from_secs(180), "the log is full", async {
-        while !full
-            .status()
-            .await
-            .unwrap()
-            .errors
-            .iter()
-            .any(|error| error == no_room)
-        {
+    // The first time that the log is full, it may get a reused segment before health is checked.
+    let write = async {
+        loop {
             other.put(put("k", &value)).await.unwrap();
         }
-    })
-    .await;
+    };
+    let next = tokio::select! {
+        next = within(Duration::from_secs(180), "health tells", watched.message()) => next,
+        () = write => unreachable!(),
+    };
+    assert_eq!(next.unwrap().unwrap().status(), ServingStatus::NotServing);
+    let errors = full.status().await.unwrap().errors;
+    assert!(errors.iter().any(|error| error == no_room), "{errors:?}");
     refused(full.range(get("k")).await, Code::Unavailable, no_room);
     refused(full.put(put("k", "v")).await, Code::Unavailable, no_room);
-    let next = within(PATIENCE, "health tells", watched.message()).await;
-    assert_eq!(next.unwrap().unwrap().status(), ServingStatus::NotServing);
     other.put(put("k", "after")).await.unwrap();
     assert_eq!(values(&other.range(get("k")).await.unwrap()), ["after"]);
 }

@@ -63,11 +63,13 @@ async fn the_only_intact_copy_is_not_discarded_because_a_setting_holds_it() {
     wait_for_status(&cluster, "waits for its repair on member m0, m1 in").await;
     let (code, output) = ctl(&cluster, Tenant::Default, "member remove m2");
     assert!(code != 0 && output.contains("only good copy"), "{output}");
-    let (code, output) = ctl(&cluster, Tenant::Default, "tenant reset inside");
-    assert!(
-        code != 0 && output.contains("has an intact copy"),
-        "{output}"
-    );
+    // Until the restarted members have their links, the refusal says that one does not answer.
+    eventually(PATIENCE, "the refusal names the held copy", async || {
+        let (code, output) = ctl(&cluster, Tenant::Default, "tenant reset inside");
+        assert_ne!(code, 0, "{output}");
+        output.contains("has an intact copy").then_some(())
+    })
+    .await;
     let (code, output) = ctl(&cluster, Tenant::Default, "tenant reset inside --force");
     assert_eq!(code, 0, "{output}");
 }
