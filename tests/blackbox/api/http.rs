@@ -182,10 +182,9 @@ async fn the_metrics_of_etcds_dashboard_are_exported() {
     }
     let first = samples(&text.body);
     assert_eq!(first["etcd_server_has_leader"], 1.0);
-    assert_eq!(
-        first["etcd_server_quota_backend_bytes"],
-        f64::from(1 << 30) * 2.0
-    );
+    // The gauge describes the fullest tenant, which is `default` or the neighbour.
+    let quota = first["etcd_server_quota_backend_bytes"];
+    assert!([2_147_483_648.0, 50_000.0].contains(&quota), "{quota}");
     assert!(first["etcd_server_leader_changes_seen_total"] >= 1.0);
     for buckets in [
         "etcd_disk_wal_fsync_duration_seconds",
