@@ -10,7 +10,7 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData,
+    KeyUsagePurpose, PKCS_RSA_SHA256, PublicKeyData,
 };
 use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
@@ -82,10 +82,25 @@ impl Ca {
     ///
     /// The name is too long for a certificate, or has control characters.
     pub fn for_tenant(tenant: &str) -> Result<Self, IssueError> {
+        Self::for_tenant_with_key(tenant, new_key()?)
+    }
+
+    /// [`Self::for_tenant`] with an RSA key of 2,048 bits, for programs that read no other kind.
+    /// Finding the key takes about 0.1 s.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::for_tenant`].
+    pub fn for_tenant_with_rsa(tenant: &str) -> Result<Self, IssueError> {
+        let key = KeyPair::generate_for(&PKCS_RSA_SHA256).map_err(generate)?;
+        Self::for_tenant_with_key(tenant, key)
+    }
+
+    fn for_tenant_with_key(tenant: &str, key: KeyPair) -> Result<Self, IssueError> {
         let mut subject = DistinguishedName::new();
         subject.push(DnType::OrganizationName, tenant);
         subject.push(DnType::CommonName, format!("{tenant} client CA"));
-        Self::self_signed(subject, Self::VALIDITY, new_key()?)
+        Self::self_signed(subject, Self::VALIDITY, key)
     }
 
     fn self_signed(
@@ -163,6 +178,19 @@ impl Ca {
     /// The CA's private key in PEM (PKCS #8).
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
+    }
+
+    /// The CA's private key in PEM (PKCS #1); `None` unless it is an RSA key.
+    pub fn rsa_key_pem(&self) -> Option<String> {
+        if !self.key.is_compatible(&PKCS_RSA_SHA256) {
+            return None;
+        }
+        // PKCS #8 is a sequence of the version, the algorithm, and the key in PKCS #1 (RFC 5208).
+        let (_, info) = x509_parser::der_parser::parse_der(self.key.serialized_der()).ok()?;
+        let key = info.as_sequence().ok()?.get(2)?.as_slice().ok()?;
+        let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        let block = pem::Pem::new("RSA PRIVATE KEY", key);
+        Some(pem::encode_config(&block, format))
     }
 
     /// The CA's own certificate and key, which are stored like those that it issues.

@@ -60,6 +60,19 @@ async fn issued_certificates_name_only_the_user() {
     );
 }
 
+#[tokio::test]
+async fn an_rsa_ca_is_read_again_from_its_key_in_pkcs_1() {
+    assert_eq!(Ca::for_tenant("acme").unwrap().rsa_key_pem(), None);
+    let created = Ca::for_tenant_with_rsa("acme").unwrap();
+    let key_pem = created.rsa_key_pem().unwrap();
+    assert!(key_pem.starts_with("-----BEGIN RSA PRIVATE KEY-----\n"));
+    let (pki, ca) = (Pki::new(), Ca::parse(created.cert_pem(), &key_pem).unwrap());
+    let issued = ca.issue(&LeafRequest::client("root")).unwrap();
+    let tls = server(&pki, &[&created.own_pair()]);
+    let peer = identity_of(&tls, &client(&pki, &issued)).await;
+    assert_eq!(peer.common_name.as_deref(), Some("root"));
+}
+
 #[test]
 fn the_subject_names_the_organization() {
     let pki = Pki::new();
