@@ -74,6 +74,16 @@ impl Client {
         Safe admin.upgrade_status(UpgradeStatusRequest) -> UpgradeStatusResponse;
         /// Raises the format level, after which the previous release cannot run.
         Safe admin.finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse;
+        /// Returns how far an import into the caller's tenant is.
+        Safe import.import_status(ImportStatusRequest) -> ImportStatusResponse;
+        /// Begins an import into a tenant that was never written.
+        Safe import.import_begin(ImportBeginRequest) -> ImportResponse;
+        /// Adds rows to an import.
+        Safe import.import_rows(ImportRowsRequest) -> ImportResponse;
+        /// Declares the history of an import complete.
+        Safe import.import_follow(ImportFollowRequest) -> ImportResponse;
+        /// Ends an import, so that clients can write.
+        Unsafe import.import_finish(ImportFinishRequest) -> ImportResponse;
 
         /// Enables authentication.
         Unsafe auth.auth_enable(AuthEnableRequest) -> AuthEnableResponse;
