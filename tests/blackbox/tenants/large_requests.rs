@@ -6,7 +6,7 @@ use super::{
 };
 use futures::future::join_all;
 use holdfast_harness::{
-    PATIENCE, Raw, RawWatch, Server, eventually, holdfast_only, refused,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, refused,
     security::Site,
     watch_key,
     wire::{
@@ -98,6 +98,27 @@ async fn the_response_of_a_write_can_be_as_large_as_that_of_a_read() {
     let previous = raw.delete(request).await.unwrap().prev_kvs;
     assert_eq!(previous.len(), KEYS);
     assert!(previous.iter().all(|kv| kv.value == value));
+}
+
+/// Kamaji reads a whole control plane at once when it migrates it away.
+#[tokio::test]
+#[ignore = "slow: writes and reads 500 MB"]
+async fn a_read_above_the_limit_succeeds_with_the_budget_that_its_error_names() {
+    const KEYS: usize = 500;
+    holdfast_only!();
+    let mut server = Server::start();
+    let (raw, value) = (server.raw().await, "v".repeat(1_000_000));
+    for number in 0..KEYS {
+        raw.put(put(&numbered("k", number), &value)).await.unwrap();
+    }
+    let refusal = raw.range(everything()).await.map(drop).unwrap_err();
+    let advice = "raise --memory-budget-bytes to three times the size of the response";
+    assert!(refusal.message().ends_with(advice), "{refusal}");
+    server.kill();
+    let budget = format!("--memory-budget-bytes={}", 3 * KEYS * value.len());
+    server.restart_with(ServerOptions::new().flag(budget));
+    let all = server.raw().await.range(everything()).await.unwrap();
+    assert_eq!(all.kvs.len(), KEYS);
 }
 
 /// Vault encrypts each segment of a secret's path, which makes it much longer.

@@ -256,7 +256,9 @@ pub enum Refusal {
         limit: u64,
     },
     /// The response would exceed its size limit.
-    #[error("etcdserver: the response exceeds {limit} bytes: read fewer keys at a time")]
+    #[error(
+        "etcdserver: the response exceeds {limit} bytes: read fewer keys at a time. For a request that only reads, the administrator can instead raise --memory-budget-bytes to three times the size of the response"
+    )]
     ResponseTooLarge {
         /// The limit in bytes.
         limit: u64,
