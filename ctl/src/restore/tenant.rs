@@ -85,7 +85,12 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
     .await?;
     drop(downloads);
     let (last, tenant) = (contents.records.revision, &status.tenant);
-    if last <= 1 && !is_new {
+    // A tenant may have begun at a raised revision.
+    let is_unwritten = last <= 1
+        || (contents.keys == 0
+            && contents.records.compacted == Some(last)
+            && !status.awaits_rollback);
+    if is_unwritten && !is_new {
         return Err(failure(
             "the backup is from before the tenant's first write, or the end of its import",
         ));

@@ -259,6 +259,30 @@ async fn an_interrupted_restore_into_a_new_tenant_can_be_repeated() {
     }
 }
 
+/// The operator lets a tenant for Kamaji begin like this one.
+#[tokio::test]
+async fn a_rollback_to_the_raised_revision_before_the_first_write_is_refused() {
+    holdfast_only!();
+    const RAISED: i64 = 1_000_000_000_000;
+    let server = Server::etcd();
+    let run = |line: &str| {
+        let line = format!("--endpoints={} {line}", server.endpoint());
+        holdfast_harness::outcome(&mut super::ctl(server.folder(), &line))
+    };
+    let mut import = Importer::begin(&server.raw().await).await.unwrap();
+    import.rows(1, &[], RAISED).await.unwrap();
+    import.follow(RAISED).await;
+    import.finish().await.unwrap();
+    run("snapshot save empty.db").unwrap();
+    run("put k v").unwrap();
+    let refusal = run("restore tenant default empty.db").unwrap_err();
+    assert!(
+        refusal.contains("before the tenant's first write"),
+        "{refusal}"
+    );
+    assert_eq!(run("get k").unwrap(), "k\nv\n");
+}
+
 #[tokio::test]
 async fn held_rows_count_for_the_limit_of_keys() {
     holdfast_only!();
