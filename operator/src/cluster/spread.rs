@@ -83,7 +83,24 @@ pub(super) async fn observe(
         let node = api.get_metadata_opt(name).await?;
         zones.extend(node.and_then(|node| node.labels().get(ZONE_LABEL).cloned()));
     }
-    Ok(evaluate(&nodes, &zones, pods.len().max(members as usize)))
+    let (reason, mut message) = evaluate(&nodes, &zones, pods.len().max(members as usize));
+    if reason == UNSCHEDULED {
+        message.extend(pods.iter().find_map(scheduling_failure));
+    }
+    Ok((reason, message))
+}
+
+/// The scheduler's message about a pod without a node, with advice if distinct nodes are the cause.
+fn scheduling_failure(pod: &Pod) -> Option<String> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let failed = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")?;
+    let cause = failed.message.as_deref()?;
+    let advice = if pod.labels().contains_key(DISTINCT_LABEL) && cause.contains("anti-affinity") {
+        "for a trial with fewer nodes than members, set spec.pod.distinctNodes to false; "
+    } else {
+        ""
+    };
+    Some(format!(": {advice}the scheduler reports: {cause}"))
 }
 
 /// `nodes` and `zones` have an entry for each pod that has one.
@@ -103,9 +120,7 @@ fn evaluate(nodes: &[String], zones: &[String], members: usize) -> (&'static str
     } else if let Some(zone) = with_quorum(zones) {
         ("QuorumInOneZone", format!("the zone {zone}: {advice}"))
     } else if nodes.len() < quorum {
-        let message = "most members have no node: for a trial with fewer nodes than members, \
-                       set spec.pod.distinctNodes to false";
-        (UNSCHEDULED, message.to_owned())
+        (UNSCHEDULED, "most members have no node".to_owned())
     } else if zones.len() < nodes.len() {
         (
             SPREAD,
@@ -152,6 +167,26 @@ mod tests {
         assert_eq!(placed(&json!({"distinctNodes": true}), false).1, 1);
         let own = json!({"affinity": {"podAntiAffinity": {REQUIRED: [{"topologyKey": "rack"}]}}});
         assert_eq!(placed(&own, true).1, 2);
+    }
+
+    #[test]
+    fn distinct_nodes_are_blamed_only_if_they_keep_a_pod_from_the_nodes() {
+        let (no_volume, repelled) = (
+            "no available volumes",
+            "didn't match pod anti-affinity rules",
+        );
+        for (is_distinct, cause, is_blamed) in [
+            (true, repelled, true),
+            (false, repelled, false),
+            (true, no_volume, false),
+        ] {
+            let condition = json!({"type": "PodScheduled", "status": "False", "message": cause});
+            let mut pod = placed(&json!({}), is_distinct).0;
+            pod.status = serde_json::from_value(json!({"conditions": [condition]})).unwrap();
+            let message = scheduling_failure(&pod).unwrap();
+            assert!(message.ends_with(cause));
+            assert_eq!(message.contains("distinctNodes"), is_blamed, "{message}");
+        }
     }
 
     #[test]
