@@ -1,6 +1,6 @@
 //! The clients, settings and CAs that all controllers share.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use holdfast_client::Client;
 use kube::{
@@ -30,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) keys: KeyStore,
     pub(crate) archive_jobs: ArchiveJobs,
     pub(crate) root_clients: RootClients,
+    /// See [`Context::backed_up_until_unix`].
+    pub(crate) backup_times: RwLock<HashMap<String, i64>>,
     /// Held while a cluster decides whether its upgrade may begin, and records that.
     pub(crate) upgrade_lock: tokio::sync::Mutex<()>,
 }
@@ -63,6 +65,12 @@ impl Context {
             self.root_clients.clear();
         }
         *self.fleet_cas.write() = cas;
+    }
+
+    /// A cluster's backup has all changes before this second, as its leader has last reported.
+    /// 0 without such a report.
+    pub(crate) fn backed_up_until_unix(&self, cluster: &str) -> i64 {
+        self.backup_times.read().get(cluster).copied().unwrap_or(0)
     }
 
     /// Encrypts a value with the fleet key, which outlasts recoveries and replacements of the CAs.

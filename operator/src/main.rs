@@ -168,6 +168,7 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
         keys,
         archive_jobs,
         root_clients: RootClients::default(),
+        backup_times: parking_lot::RwLock::default(),
         upgrade_lock: tokio::sync::Mutex::default(),
     });
     let fleet = match tenant::fleet::Fleet::load(context.clone()).await {
@@ -177,10 +178,13 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
             return "the controllers cannot start";
         }
     };
-    let bound_tenants = |cluster: &str| fleet.bound_tenants(cluster);
-    let tenants_without = |cas: &str| fleet.tenants_without(cas);
+    let tenants_of = |cluster: &str| cluster::TenantSummary {
+        bound: fleet.bound_tenants(cluster),
+        without_cas: fleet.tenants_without(&context.cas().server_bundle),
+        bindings_stored_since_unix: fleet.bindings_stored_since_unix(cluster),
+    };
     tokio::select! {
-        () = cluster::run(context.clone(), bound_tenants, tenants_without) => {}
+        () = cluster::run(context.clone(), tenants_of) => {}
         () = tenant::run(fleet.clone()) => {}
         () = moves::run(fleet.clone()) => {}
         () = fleet_cas::keep_current(&context) => {}

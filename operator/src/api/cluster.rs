@@ -352,6 +352,8 @@ pub(crate) struct HoldfastClusterStatus {
     pub(crate) ready_members: u32,
     /// The part of spec.capacity that no tenant has reserved.
     pub(crate) free: Option<FreeCapacity>,
+    /// The number of the operator's tenants in this cluster or moving to it, with retained ones.
+    pub(crate) tenants: Option<u32>,
     /// The leader's pod.
     pub(crate) leader: Option<String>,
     /// The format level. Tenants cannot move to a cluster with a lower one.
@@ -370,6 +372,11 @@ impl HoldfastCluster {
     pub(crate) fn true_condition(&self, kind: &str) -> Option<&Condition> {
         let mut conditions = self.status.iter().flat_map(|status| &status.conditions);
         conditions.find(|condition| condition.type_ == kind && condition.status == "True")
+    }
+
+    /// `None` until an operator has known the tenants of all clusters.
+    pub(crate) fn counted_tenants(&self) -> Option<u32> {
+        self.status.as_ref()?.tenants
     }
 
     /// The last observed format level, or 0 if none was observed.

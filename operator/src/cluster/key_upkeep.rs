@@ -64,7 +64,7 @@ impl Reconciliation<'_> {
         let wanted = (settings.ca_generation, settings.ca_loaded_generation);
         self.set_result(
             CAS_CURRENT,
-            ca_progress(step, wanted, is_loaded, &self.tenants_without_cas),
+            ca_progress(step, wanted, is_loaded, &self.tenants.without_cas),
         );
     }
 
@@ -126,6 +126,14 @@ impl Reconciliation<'_> {
         status::is_true(&self.status.conditions, "BackedUp")
     }
 
+    /// Without its binding, a restored tenant belongs to no Tenant.
+    fn are_bindings_backed_up(&self) -> bool {
+        match self.tenants.bindings_stored_since_unix {
+            Some(since) => since < self.context.backed_up_until_unix(&self.cluster.name_any()),
+            None => status::is_true(&self.status.conditions, RECOVERABLE),
+        }
+    }
+
     fn recoverable(&self, has_keyring: bool) -> Result<String> {
         if self.cluster.spec.backup.is_none() {
             Err(Error::blocked("NoBackup", "spec.backup is not set"))
@@ -133,6 +141,9 @@ impl Reconciliation<'_> {
             Err(no_recovery_secret())
         } else if !self.is_backed_up() {
             Err(not_backed_up())
+        } else if !self.are_bindings_backed_up() {
+            let message = "the backup does not have the newest bindings of the Tenants yet";
+            Err(Error::blocked("BindingsPending", message))
         } else {
             Ok("the recovery secret and the backup suffice to restore this cluster".to_owned())
         }

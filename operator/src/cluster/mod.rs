@@ -45,6 +45,16 @@ use step::{ClusterView, Step};
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What the controller of Tenants knows, as far as it concerns one cluster.
+pub(crate) struct TenantSummary {
+    /// The number of tenants that are in the cluster or moving to it.
+    pub(crate) bound: usize,
+    /// The Tenants of the fleet whose Secrets lack the present server CAs.
+    pub(crate) without_cas: Vec<String>,
+    /// Since when the tenants' records have the present bindings; `None` if that is not known yet.
+    pub(crate) bindings_stored_since_unix: Option<i64>,
+}
+
 /// Why the operator changes no member of a cluster, for the condition `Ready`.
 #[derive(Debug, PartialEq)]
 struct Pause {
@@ -57,13 +67,7 @@ const PAUSED: Pause = Pause {
     message: "the operator changes no member until you remove spec.paused",
 };
 
-/// `bound_tenants` counts the tenants that are in a cluster or moving to it.
-/// `tenants_without` names the Tenants whose Secrets lack a bundle of server CAs.
-pub(crate) async fn run(
-    context: Arc<Context>,
-    bound_tenants: impl Fn(&str) -> usize,
-    tenants_without: impl Fn(&str) -> Vec<String>,
-) {
+pub(crate) async fn run(context: Arc<Context>, tenants_of: impl Fn(&str) -> TenantSummary) {
     let clusters = Api::<Checked<HoldfastCluster>>::all(context.client.clone());
     let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
     let cluster_of =
@@ -74,9 +78,8 @@ pub(crate) async fn run(
         cluster_of,
     );
     controller::run(watches, context.clone(), READY, |cached| {
-        let tenants = bound_tenants(&cached.name_any());
-        let without_cas = tenants_without(&context.cas().server_bundle);
-        reconcile(context.clone(), cached, tenants, without_cas)
+        let tenants = tenants_of(&cached.name_any());
+        reconcile(context.clone(), cached, tenants)
     })
     .await;
 }
@@ -84,8 +87,7 @@ pub(crate) async fn run(
 async fn reconcile(
     context: Arc<Context>,
     cached: Arc<HoldfastCluster>,
-    tenants: usize,
-    tenants_without_cas: Vec<String>,
+    tenants: TenantSummary,
 ) -> Result<Action> {
     let namespace = &context.settings.namespace;
     if cached.metadata.namespace.as_ref() != Some(namespace) {
@@ -114,7 +116,7 @@ async fn reconcile(
         cluster: &cluster,
         status: cluster.status.clone().unwrap_or_default(),
         tenants_left: 0,
-        tenants_without_cas,
+        tenants,
     };
     let inventory = Inventory::read(&context, &cluster.name_any()).await?;
     if is_deleted && !cluster.spec.paused {
@@ -122,7 +124,7 @@ async fn reconcile(
         if cached.metadata.deletion_timestamp.is_none() {
             return Ok(Action::requeue(BUSY_POLL_INTERVAL));
         }
-        pass.tenants_left = tenants;
+        pass.tenants_left = pass.tenants.bound;
         if pass.tenants_left == 0 {
             return Box::pin(finalize(&context, &cluster, &inventory)).await;
         }
@@ -179,8 +181,7 @@ struct Reconciliation<'a> {
     status: HoldfastClusterStatus,
     /// The tenants for which the deletion waits. The cluster is maintained meanwhile.
     tenants_left: usize,
-    /// The Tenants of the fleet whose Secrets lack the present server CAs.
-    tenants_without_cas: Vec<String>,
+    tenants: TenantSummary,
 }
 
 impl Reconciliation<'_> {
@@ -360,6 +361,10 @@ impl Reconciliation<'_> {
         let leader = view
             .members()
             .find(|slot| slot.is_leader && slot.is_healthy && !slot.is_outdated);
+        if let Some(until) = leader.and_then(|slot| slot.backed_up_until_unix) {
+            let mut times = self.context.backup_times.write();
+            times.insert(self.cluster.name_any(), until);
+        }
         let (reason, message) = match leader.map(|slot| slot.backup_problem) {
             _ if self.cluster.spec.backup.is_none() => ("Off", "spec.backup is not set"),
             None => ("Pending", "no leader runs with the present spec"),

@@ -287,6 +287,9 @@ async fn read_membership(client: &Client) -> Result<ProbeResponse> {
     })
 }
 
+/// A leader measures the age of its backup every one or two seconds, and rounds it down.
+const BACKUP_AGE_ERROR_SECONDS: i64 = 3;
+
 /// Copies what the steps need from a member's health report. A member without a report has no
 /// links and no complete data. So the operator does not rely on it when it stops another member.
 fn apply_report(slot: &mut MemberSlot, report: &PlatformHealth) {
@@ -300,6 +303,10 @@ fn apply_report(slot: &mut MemberSlot, report: &PlatformHealth) {
         find(UNHEALTHY_KINDS).map(|problem| format!("sick ({:.200})", problem.summary));
     slot.backup_problem =
         (find(BACKUP_FAILURE).map(|_| "Failing")).or(find(BACKUP_PENDING).map(|_| "Pending"));
+    let now = Timestamp::now().as_second();
+    slot.backed_up_until_unix = report
+        .backup_age_seconds
+        .map(|age| now.saturating_sub_unsigned(age) - BACKUP_AGE_ERROR_SECONDS);
 }
 
 fn parse_id(text: &str) -> Option<u64> {

@@ -58,6 +58,8 @@ pub(super) struct MemberSlot {
     pub(super) health_problem: Option<String>,
     /// On the leader: why the condition `BackedUp` is false.
     pub(super) backup_problem: Option<&'static str>,
+    /// On the leader: the backup has all changes before this second.
+    pub(super) backed_up_until_unix: Option<i64>,
     /// The member's health report was read, and shows no damaged tenant.
     pub(super) has_all_tenants: bool,
     /// The member runs, but could not start again, because its root key is unavailable.

@@ -21,7 +21,6 @@ use kube::runtime::{WatchStreamExt, watcher};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Bounds the memory for a list.
@@ -38,7 +37,8 @@ pub(crate) struct Fleet {
     pub(super) platform: Mutex<Platform>,
     clusters: Store<Checked<HoldfastCluster>>,
     locks: NamedSemaphores<1>,
-    was_all_listed: AtomicBool,
+    /// By the cluster's name: when this process last changed an ownership in a tenant's record.
+    pub(super) owners_changed_at_unix: Mutex<BTreeMap<String, i64>>,
 }
 
 /// What the operator's own namespace says.
@@ -93,7 +93,7 @@ impl Fleet {
             listings: Mutex::default(),
             platform: Mutex::default(),
             clusters,
-            was_all_listed: AtomicBool::new(false),
+            owners_changed_at_unix: Mutex::default(),
             locks: NamedSemaphores::default(),
         };
         fleet.read_secrets().await?;
@@ -319,13 +319,36 @@ impl Fleet {
             })
     }
 
+    /// Whether a cluster is down, but the Secrets have a binding for each tenant that an earlier
+    /// operator has counted there. That count is in the status, which does not return from Git.
+    fn is_accounted_for(&self, cluster: &HoldfastCluster) -> bool {
+        let known = self.known_tenants(&cluster.name_any());
+        let counted = cluster.counted_tenants();
+        !cluster.is_available() && counted.is_some_and(|count| known >= count as usize)
+    }
+
+    /// Since when a cluster's records have the present bindings of its tenants: `i64::MAX` while
+    /// one lacks its binding, and `None` until the cluster is listed.
+    pub(crate) fn bindings_stored_since_unix(&self, cluster: &str) -> Option<i64> {
+        let (bindings, listings) = (self.bindings.lock(), self.listings.lock());
+        let mut listed = listings.get(cluster)?.tenants.iter();
+        if listed
+            .any(|(name, it)| it.is_present && it.owner.is_none() && bindings.contains_key(name))
+        {
+            return Some(i64::MAX);
+        }
+        let changed_at = self.owners_changed_at_unix.lock().get(cluster).copied();
+        Some(changed_at.unwrap_or(0))
+    }
+
     /// Fails while a cluster may have tenants that the operator does not know.
     pub(super) async fn require_all_listed(&self) -> Result<()> {
         let mut names =
             roster::load(&self.context.client, &self.context.settings.namespace).await?;
         // A cluster that is added to a known fleet has no tenants, unless it is restored. It may
         // never start, which must not stop the others.
-        let is_fleet_known = self.was_all_listed.load(Ordering::Relaxed) && !names.is_empty();
+        let is_counted = |it: &Arc<HoldfastCluster>| it.counted_tenants().is_some();
+        let is_fleet_known = self.clusters().iter().any(is_counted) && !names.is_empty();
         let may_have_tenants =
             |it: &Arc<HoldfastCluster>| it.is_available() || it.spec.restore.is_some();
         for cluster in self.clusters.state() {
@@ -333,10 +356,11 @@ impl Fleet {
                 names.insert(cluster.name_any());
             }
         }
-        let has_clusters = !names.is_empty();
         for name in names {
             let obstacle = match self.cluster(&name) {
-                Ok(cluster) if self.is_listed(&cluster) => continue,
+                Ok(cluster) if self.is_listed(&cluster) || self.is_accounted_for(&cluster) => {
+ continue;
+}
                 Ok(_) => "has not answered yet. If it cannot start, ask the platform's administrator to correct or delete it".to_owned(),
                 Err(_) => format!(
                     "does not exist. Ask the platform's administrator to restore it, or to remove it from the ConfigMap {} if it is lost",
@@ -347,7 +371,6 @@ impl Fleet {
                 format!("The cluster {name} may have this Tenant's data, and {obstacle}.");
             return Err(Error::blocked("WaitingForCluster", message));
         }
-        self.was_all_listed.store(has_clusters, Ordering::Relaxed);
         Ok(())
     }
 

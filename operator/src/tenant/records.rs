@@ -131,6 +131,7 @@ impl Fleet {
     pub(crate) async fn commit(&self, binding: &Binding) -> Result<()> {
         let record = self.record(&binding.cluster, binding).await?;
         if let Some(record) = record.filter(is_present) {
+            let stored = encoding::from_record(&self.context, &record);
             let request = pb::TenantUpdateRequest {
                 owner: Some(encoding::to_owner(&self.context, binding, &record)?),
                 name: record.name,
@@ -138,6 +139,10 @@ impl Fleet {
             };
             let client = self.context.cluster_client(&binding.cluster).await?;
             client.tenant_update(&request).await?;
+            if stored.is_none_or(|it| it.ownership != binding.ownership) {
+                let mut times = self.owners_changed_at_unix.lock();
+                times.insert(binding.cluster.clone(), now_unix());
+            }
         }
         self.save(binding).await
     }
@@ -268,10 +273,16 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_record_does_not_make_a_move_run_again() {
+    fn a_restored_record_does_not_make_an_order_run_again() {
         let (sealed, mut cached) = before_and_after();
+        cached.ownership.remember_rollback(PastRollback {
+            order: "undo".to_owned(),
+            at_unix: 5,
+            is_complete: true,
+        });
         absorb(&mut cached, "a", &pb::Tenant::default(), Some(sealed));
         assert_eq!(cached.ownership.move_target("order"), Some("b"));
+        assert!(cached.ownership.past_rollback("undo").is_some());
     }
 
     #[test]

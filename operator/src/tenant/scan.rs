@@ -4,7 +4,7 @@
 use super::binding::{Binding, TENANT_LABEL};
 use super::fleet::{Fleet, ListedTenant, Listing, Platform, availability, now_unix};
 use super::{bind, encoding, placement, provision, records, restore, service};
-use crate::api::cluster::HoldfastCluster;
+use crate::api::cluster::{HoldfastCluster, HoldfastClusterStatus};
 use crate::error::{Error, Result};
 use crate::objects::{self, Object};
 use crate::roster;
@@ -123,8 +123,7 @@ async fn scan(fleet: &Fleet) -> Result<()> {
             log(name, Box::pin(repair(fleet, binding, lacks_secret)).await);
         }
     }
-    publish(fleet).await?;
-    fleet.require_all_listed().await
+    publish(fleet).await
 }
 
 /// The names of the tenants' objects of one kind, each with the name of its tenant.
@@ -275,7 +274,7 @@ async fn repair(fleet: &Fleet, seen: &Binding, lacks_secret: bool) -> Result<()>
     Ok(())
 }
 
-/// Updates the roster, and the free capacity in the clusters' status.
+/// Updates the roster, and the free capacity and the tenants in the clusters' status.
 async fn publish(fleet: &Fleet) -> Result<()> {
     let context = &fleet.context;
     let listed = Vec::from_iter(fleet.listings.lock().keys().cloned());
@@ -291,10 +290,15 @@ async fn publish(fleet: &Fleet) -> Result<()> {
         &empty,
     )
     .await?;
+    let is_fleet_known = fleet.require_all_listed().await.is_ok();
     for cluster in fleet.clusters() {
         let free = Some(placement::free(&cluster, &fleet.bindings.lock()));
-        if fleet.is_listed(&cluster) && cluster.status.iter().any(|status| status.free != free) {
-            let patch = Patch::Merge(json!({"status": {"free": free}}));
+        let tenants = (is_fleet_known || cluster.counted_tenants().is_some())
+            .then(|| fleet.known_tenants(&cluster.name_any()) as u32);
+        let differs =
+            |status: &HoldfastClusterStatus| (&status.free, status.tenants) != (&free, tenants);
+        if fleet.is_listed(&cluster) && cluster.status.iter().any(differs) {
+            let patch = Patch::Merge(json!({"status": {"free": free, "tenants": tenants}}));
             let api = context.api::<HoldfastCluster>();
             api.patch_status(&cluster.name_any(), &PatchParams::default(), &patch)
                 .await?;

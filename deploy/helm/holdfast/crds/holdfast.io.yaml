@@ -557,6 +557,12 @@ spec:
                 format: uint32
                 minimum: 0.0
                 type: integer
+              tenants:
+                description: The number of the operator's tenants in this cluster or moving to it, with retained ones.
+                format: uint32
+                minimum: 0.0
+                nullable: true
+                type: integer
             type: object
         required:
         - spec
