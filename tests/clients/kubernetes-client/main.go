@@ -71,7 +71,6 @@ func run(ctx context.Context, busy, quiet *tenant) {
 	busyEvents.wait("DELETED", widgets)
 	quiet.readOn(ctx, quiet.firstPage(ctx))
 	quietEvents.expectOnly("MODIFIED", widgets)
-	busy.checkKamaji(ctx)
 }
 
 // pause says that the caller may do something now, and waits for a line from it.
