@@ -48,6 +48,14 @@ impl Error {
         }
     }
 
+    /// The text for the author of a Tenant. Other texts can name objects of other namespaces.
+    pub(crate) fn public_message(&self) -> String {
+        match self {
+            Self::Blocked { message, .. } => message.clone(),
+            _ => "A step failed and is retried. The operator's log has the cause.".to_owned(),
+        }
+    }
+
     /// The HTTP status with which Kubernetes refused a request.
     pub(crate) fn http_status(&self) -> Option<u16> {
         match self {

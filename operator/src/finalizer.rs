@@ -1,4 +1,4 @@
-//! The finalizer of all three kinds, and of the Secrets with keys.
+//! The finalizer of clusters, Tenants and moves, and of the Secrets with keys.
 
 use crate::error::Result;
 use crate::objects::{Object, merge};

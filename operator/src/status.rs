@@ -19,6 +19,8 @@ use crate::{
 };
 
 pub(crate) const READY: &str = "Ready";
+/// The condition of an order.
+pub(crate) const COMPLETE: &str = "Complete";
 /// Kubernetes refuses an event with a longer note.
 const MESSAGE_MAX_BYTES: usize = 1024;
 

@@ -61,7 +61,7 @@ const ARROWS: &[&str] = &[
     // ctl/
     "ctl: audit auth backup certs client config node proto replica runtime state storage",
     // operator/
-    "operator: backup certs client proto runtime",
+    "operator: backup certs client proto runtime state",
     // tests/
     "bench: certs doubles harness proto runtime",
     "doubles: certs storage",

@@ -37,10 +37,12 @@ ca:
   loadedGeneration: 1
 
 rbac:
-  # Lets the roles admin and edit manage the Tenants of their namespace, and the role view read them.
+  # Lets the roles admin and edit manage the Tenants and TenantRollbacks of their namespace, and the
+  # role view read them.
   aggregate: true
   # Confines what the operator writes outside its namespace, with a ValidatingAdmissionPolicy.
   # A second policy refuses the deletion of that namespace while the chart is installed.
+  # The policies for Kamaji's control planes are always installed.
   admissionPolicy: true
 
 # The operator's own pods. Tenants are served while it is down.

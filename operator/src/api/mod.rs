@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 pub(crate) mod tenant;
 pub(crate) mod tenant_move;
+pub(crate) mod tenant_rollback;
 
 use kube::CustomResourceExt;
 
@@ -13,6 +14,7 @@ pub(crate) fn definitions() -> Result<String, serde_norway::Error> {
         cluster::HoldfastCluster::crd(),
         tenant::Tenant::crd(),
         tenant_move::TenantMove::crd(),
+        tenant_rollback::TenantRollback::crd(),
     ] {
         text += "---\n";
         text += &serde_norway::to_string(&crd)?;

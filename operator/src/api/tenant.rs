@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The name of an object: a DNS subdomain.
-const NAME_PATTERN: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$";
+pub(super) const NAME_PATTERN: &str =
+    r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$";
+/// A second in UTC.
+pub(super) const TIME_PATTERN: &str = r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$";
 
 /// The desired state of a tenant.
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
@@ -147,7 +150,7 @@ pub(crate) struct SecretSpec {
     pub(crate) name: Option<String>,
     /// `Plain` has `ca.crt`, `tls.crt`, `tls.key` and `endpoint`, for the user `root`. `ClusterAPI`
     /// has the Secrets `NAME-apiserver-etcd-client` and `NAME-etcd`, for the user `kube-apiserver`.
-    /// `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.serviceName`.
+    /// `Kamaji` is `Plain`, with a DataStore that is named like `status.serviceName`.
     #[serde(default)]
     pub(crate) format: SecretFormat,
 }
@@ -170,7 +173,7 @@ pub(crate) struct RestoreFrom {
     pub(crate) tenant: String,
     /// A second in UTC, such as `2026-01-31T23:59:59Z`. Default: the newest backup.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), pattern(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$"))]
+    #[schemars(length(max = 20), pattern(TIME_PATTERN))]
     pub(crate) at: Option<String>,
 }
 

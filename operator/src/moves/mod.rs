@@ -8,6 +8,7 @@ mod step;
 
 use crate::api::tenant_move::TenantMove;
 use crate::controller;
+use crate::status::COMPLETE;
 use crate::tenant::fleet::Fleet;
 use kube::Api;
 use kube::runtime::{Config, Controller, watcher};
@@ -24,15 +25,10 @@ pub(crate) async fn run(fleet: Arc<Fleet>) {
     let moves = Controller::new(Api::all(context.client.clone()), watcher::Config::default())
         .with_config(Config::default().debounce(DEBOUNCE));
     let store = moves.store();
-    let reconciling = controller::run(
-        moves,
-        context,
-        reconcile::COMPLETE,
-        |object: Arc<TenantMove>| {
-            let fleet = fleet.clone();
-            async move { Box::pin(reconcile::reconcile(&fleet, &object)).await }
-        },
-    );
+    let reconciling = controller::run(moves, context, COMPLETE, |object: Arc<TenantMove>| {
+        let fleet = fleet.clone();
+        async move { Box::pin(reconcile::reconcile(&fleet, &object)).await }
+    });
     let scanning = async {
         // The cache may be incomplete: both scans tolerate that.
         loop {

@@ -4,7 +4,7 @@ use super::drain::{DRAIN_LABEL, REFUSED};
 use super::{drive, step::Goal};
 use crate::api::tenant_move::{Phase, TenantMove, TenantMoveStatus};
 use crate::error::{Error, Result};
-use crate::status::{self, EventType};
+use crate::status::{self, COMPLETE, EventType};
 use crate::tenant::binding::{self, ActiveMove, Binding, TENANT_LABEL};
 use crate::tenant::fleet::{Fleet, now_unix};
 use crate::{finalizer, tenant::service};
@@ -14,7 +14,6 @@ use kube::{Api, ResourceExt};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) const COMPLETE: &str = "Complete";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The *switch* makes the tenant's Service lead to both clusters. After the switch, half of the new
 /// connections reach the wrong cluster until the end is noticed.

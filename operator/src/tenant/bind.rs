@@ -3,7 +3,7 @@
 use super::binding::{self, Binding, KeyPair, TENANT_LABEL};
 use super::fleet::{Fleet, now_unix};
 use super::succession::{self, Decision, Wishes};
-use super::{credentials, limits, restore};
+use super::{credentials, kamaji, limits, restore};
 use crate::api::tenant::Tenant;
 use crate::error::{Error, Result};
 use crate::objects;
@@ -205,6 +205,8 @@ async fn set_aside(fleet: &Fleet, bindings: &mut [Binding]) -> Result<()> {
             continue;
         }
         require_no_move(binding)?;
+        // The DataStore may now belong to another namespace.
+        kamaji::withdraw_secret(&fleet.context, binding).await?;
         // Its load balancer passes to the successor.
         binding
             .service_type
@@ -272,7 +274,7 @@ async fn create(fleet: &Fleet, tenant: &Tenant, namespace: &Namespace) -> Result
     binding.reserved =
         limits::requested(spec, quota_bytes).map_err(|why| Error::blocked("Invalid", why))?;
     binding.ownership.namespace_uid = uid;
-    binding.ownership.ca = KeyPair::generate(&binding.tenant_name)?;
+    binding.ownership.ca = KeyPair::generate(&binding.tenant_name, spec.secret.format).await?;
     binding.ownership.ca_generation = spec.client_ca.generation;
     fleet.place(&mut binding, None, |binding, cluster| {
         binding.cluster = cluster

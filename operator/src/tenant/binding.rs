@@ -6,14 +6,19 @@
 //! namespace. A *retained* tenant is one whose Tenant object was deleted with the policy `Retain`:
 //! its data and its binding remain.
 
-use crate::error::Result;
+use crate::api::tenant::SecretFormat;
+use crate::error::{Error, Result};
 use crate::pki::Ca;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The tenant's name, on all objects that the operator writes for it.
 pub(crate) const TENANT_LABEL: &str = "holdfast.io/tenant";
+/// The UID of the Tenant's namespace, on the tenant's Service and on the Jobs of its rollbacks.
+pub(super) const NAMESPACE_UID_LABEL: &str = "holdfast.io/namespace-uid";
+/// TenantRollbacks that are remembered.
+const ROLLBACKS_MAX: usize = 16;
 /// TenantMoves that are remembered. The binding must fit into a record's owner.
 const MOVES_MAX: usize = 128;
 const DNS_LABEL_MAX_BYTES: usize = 63;
@@ -96,6 +101,19 @@ pub(crate) struct Ownership {
     /// The digests of the TenantMoves that have run, each with its target, oldest first.
     #[serde(default)]
     pub(crate) moves: Vec<(String, String)>,
+    /// The TenantRollbacks that have run, or those with the latest times.
+    #[serde(default)]
+    pub(crate) rollbacks: Vec<PastRollback>,
+}
+
+/// A TenantRollback that has begun, or was refused.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PastRollback {
+    /// The digest of its name and time.
+    pub(super) order: String,
+    pub(super) at_unix: i64,
+    pub(super) is_complete: bool,
 }
 
 impl Ownership {
@@ -113,6 +131,25 @@ impl Ownership {
             self.moves.remove(0);
         }
     }
+
+    pub(super) fn past_rollback(&self, order: &str) -> Option<&PastRollback> {
+        self.rollbacks.iter().find(|past| past.order == order)
+    }
+
+    /// Adds or updates a rollback. A full list forgets the one with the earliest time.
+    pub(super) fn remember_rollback(&mut self, new: PastRollback) {
+        self.rollbacks.retain(|past| past.order != new.order);
+        self.rollbacks.push(new);
+        self.rollbacks
+            .sort_by_key(|past| (Reverse(past.at_unix), past.order.clone()));
+        self.rollbacks.truncate(ROLLBACKS_MAX);
+    }
+
+    /// Whether an order that is not in the list may still have run.
+    pub(super) fn may_have_forgotten(&self, rollback: &PastRollback) -> bool {
+        let earliest = self.rollbacks.get(ROLLBACKS_MAX - 1);
+        earliest.is_some_and(|past| rollback.at_unix <= past.at_unix)
+    }
 }
 
 /// The certificate and the key of a tenant's CA.
@@ -124,10 +161,17 @@ pub(crate) struct KeyPair {
 }
 
 impl KeyPair {
-    pub(super) fn generate(tenant_name: &str) -> Result<KeyPair> {
+    pub(super) async fn generate(tenant_name: &str, format: SecretFormat) -> Result<KeyPair> {
         // A common name has at most 64 characters (RFC 5280). Each CA gets a subject of its own.
         let title = format!("{tenant_name:.38}-{:08x}", rand::random::<u32>());
-        Ok((&Ca::for_tenant(&title)?).into())
+        // Kamaji v1.0.0 reads only RSA keys, whose search would stall the operator's one thread.
+        let generate = move || match format {
+            SecretFormat::Kamaji => Ca::for_tenant_with_rsa(&title),
+            SecretFormat::Plain | SecretFormat::ClusterApi => Ca::for_tenant(&title),
+        };
+        let ended = tokio::task::spawn_blocking(generate).await;
+        let ca = ended.map_err(|error| Error::blocked("CertificateFailed", error.to_string()))?;
+        Ok((&ca?).into())
     }
 
     pub(super) fn parse(&self) -> Result<Ca> {
@@ -293,6 +337,7 @@ pub(crate) fn digest(text: &str) -> String {
 /// The name of a new tenant's Service: `tenant--NAMESPACE--NAME`, or with a digest if that would be
 /// ambiguous or no DNS label. No tenant's name begins with `tenant--`.
 pub(super) fn derived_name(namespace: &str, name: &str) -> String {
+    // The chart's policy `holdfast-kamaji-names` depends on this form.
     let readable = format!("tenant--{namespace}--{name}");
     if readable.len() > DNS_LABEL_MAX_BYTES || namespace.contains("--") || name.contains('.') {
         return format!("tenant--{}", digest(&format!("{namespace}/{name}")));
@@ -342,6 +387,27 @@ mod tests {
             assert!(name.len() <= 63);
             assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-'));
         }
+    }
+
+    #[test]
+    fn no_rollback_is_taken_for_a_new_one_after_many_others() {
+        let rollback = |number: i64| PastRollback {
+            order: number.to_string(),
+            at_unix: number * 37 % 50,
+            is_complete: true,
+        };
+        let mut ownership = Ownership::default();
+        (0..100).for_each(|number| ownership.remember_rollback(rollback(number)));
+        assert_eq!(ownership.rollbacks.len(), ROLLBACKS_MAX);
+        for old in (0..100).map(rollback) {
+            let is_known = ownership.past_rollback(&old.order).is_some();
+            assert!(is_known || ownership.may_have_forgotten(&old), "{old:?}");
+        }
+        let recent = PastRollback {
+            at_unix: 50,
+            ..rollback(100)
+        };
+        assert!(!ownership.may_have_forgotten(&recent));
     }
 
     #[test]

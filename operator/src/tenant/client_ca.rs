@@ -5,7 +5,7 @@
 
 use super::binding::{Binding, KeyPair};
 use super::fleet::Fleet;
-use crate::api::tenant::ClientCaSpec;
+use crate::api::tenant::{ClientCaSpec, TenantSpec};
 use crate::error::{Error, Result};
 use crate::pki;
 use holdfast_proto::admin as pb;
@@ -16,15 +16,17 @@ use std::time::SystemTime;
 pub(super) async fn register(
     fleet: &Fleet,
     binding: &mut Binding,
-    spec: ClientCaSpec,
+    spec: &TenantSpec,
     record: &mut pb::Tenant,
 ) -> Result<bool> {
+    let generation = spec.client_ca.generation;
     let (registered, own) = (record.client_ca_pem.clone(), &mut binding.ownership);
     if registered.contains(&own.ca.cert_pem) {
-        if spec.generation > own.ca_generation && own.retiring_ca.is_none() {
-            let old = std::mem::replace(&mut own.ca, KeyPair::generate(&binding.tenant_name)?);
+        if generation > own.ca_generation && own.retiring_ca.is_none() {
+            let new = KeyPair::generate(&binding.tenant_name, spec.secret.format).await?;
+            let old = std::mem::replace(&mut own.ca, new);
             own.retiring_ca = Some((own.ca_generation, old));
-            (own.ca_generation, own.previous_ca_pem) = (spec.generation, None);
+            (own.ca_generation, own.previous_ca_pem) = (generation, None);
         } else if let Some(renewed) = own.ca.parse()?.renewed(SystemTime::now())? {
             own.previous_ca_pem = Some(std::mem::replace(&mut own.ca, (&renewed).into()).cert_pem);
         } else {

@@ -1,5 +1,4 @@
-//! Delivers a tenant's credentials: as Secrets in the Tenant's namespace and, for Kamaji (which
-//! hosts Kubernetes control planes), as a DataStore object that refers to them.
+//! Delivers a tenant's credentials as Secrets in the Tenant's namespace.
 
 use super::binding::{self, Binding, TENANT_LABEL};
 use super::fleet::Fleet;
@@ -13,11 +12,8 @@ use holdfast_certs::LeafRequest;
 use holdfast_proto::admin as pb;
 use holdfast_proto::authpb::{Permission, permission::Type};
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,
-};
+use kube::api::PostParams;
 use kube::{Api, Resource, ResourceExt};
-use serde_json::json;
 use std::time::Duration;
 
 /// The user and the role of `holdfastctl tenant create --out` for a Kubernetes API server.
@@ -93,26 +89,18 @@ pub(super) async fn deliver(
     let leaf = pki::leaf(ca, &request, Some(&old), "tls")?;
     let (server_cas, url) = (fleet.server_cas(), service::url(context, binding));
     let server_ca = server_cas.as_str();
-    let mut texts = vec![
+    let texts = [
         ("ca.crt", server_ca),
         ("tls.crt", &leaf.cert_pem),
         ("tls.key", &leaf.key_pem),
         ("endpoint", &url),
     ];
-    // Kamaji verifies the server with one file, and signs client certificates with its first CA.
-    let (both_cas, ca_key) = (format!("{}{server_ca}", ca.cert_pem()), ca.key_pem());
-    match format {
-        SecretFormat::Plain => {}
-        SecretFormat::Kamaji => {
-            texts.extend([("kamaji-ca.crt", &*both_cas), ("kamaji-ca.key", &ca_key)])
-        }
-        SecretFormat::ClusterApi => {
-            secrets
-                .write(secrets.read("-etcd").await?, &[("tls.crt", server_ca)])
-                .await?;
-            if is_ca_trusted && !is_owned(&old, binding) {
-                create_api_server_user(context, binding, ca).await?;
-            }
+    if format == SecretFormat::ClusterApi {
+        secrets
+            .write(secrets.read("-etcd").await?, &[("tls.crt", server_ca)])
+            .await?;
+        if is_ca_trusted && !is_owned(&old, binding) {
+            create_api_server_user(context, binding, ca).await?;
         }
     }
     secrets.write(old, &texts).await?;
@@ -120,15 +108,7 @@ pub(super) async fn deliver(
     names.extend((format == SecretFormat::ClusterApi).then(|| format!("{name}-etcd")));
     keep_secrets(context, binding, names).await?;
     binding.server_cas_digest = Some(binding::digest(server_ca));
-    if format == SecretFormat::Kamaji {
-        // Recorded first, so that the DataStore is cleaned up even after an interruption.
-        binding.has_data_store = true;
-        fleet.save(binding).await?;
-        ensure_data_store(context, binding, &name).await?;
-    } else {
-        delete_data_store(context, binding).await?;
-        fleet.save(binding).await?;
-    }
+    fleet.save(binding).await?;
     Ok(leaf.renew_in)
 }
 
@@ -241,71 +221,5 @@ async fn create_api_server_user(context: &Context, binding: &Binding, ca: &Ca) -
     };
     let client = context.tenant_client(&binding.cluster, ca)?;
     client.access_apply(&request).await?;
-    Ok(())
-}
-
-fn data_stores(context: &Context) -> (Api<DynamicObject>, ApiResource) {
-    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk(
-        "kamaji.clastix.io",
-        "v1alpha1",
-        "DataStore",
-    ));
-    (Api::all_with(context.client.clone(), &kind), kind)
-}
-
-/// Without Kamaji, the API server's 404 is plain text, which `Api::get_opt` does not recognise.
-fn none_if_not_found<T>(result: kube::Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        result => Ok(Some(result?)),
-    }
-}
-
-async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -> Result<()> {
-    let ((api, kind), name) = (data_stores(context), &binding.service_name());
-    let entry = |key| json!({"secretReference": {"namespace": binding.namespace, "name": secret, "keyPath": key}});
-    let tls = json!({
-        "certificateAuthority": {"certificate": entry("kamaji-ca.crt"), "privateKey": entry("kamaji-ca.key")},
-        "clientCertificate": {"certificate": entry("tls.crt"), "privateKey": entry("tls.key")},
-    });
-    let Some(old) = none_if_not_found(api.get(name).await)? else {
-        // `exclusive` lets the API server compact. Older releases of Kamaji lack the field: a
-        // creation drops it then, while server-side apply would fail.
-        let endpoints = [service::address(context, binding)];
-        let spec =
-            json!({"driver": "etcd", "exclusive": true, "endpoints": endpoints, "tlsConfig": tls});
-        let mut new = DynamicObject::new(name, &kind).data(json!({"spec": spec}));
-        new.metadata = objects::metadata(name, &[(TENANT_LABEL, &binding.tenant_name)]);
-        let created = none_if_not_found(api.create(&PostParams::default(), &new).await)?;
-        let message = "The kind DataStore does not exist. Install Kamaji.";
-        return created
-            .map(drop)
-            .ok_or_else(|| Error::blocked("KamajiMissing", message));
-    };
-    // Only this tenant and its predecessors can have had the name.
-    if !old.labels().contains_key(TENANT_LABEL) {
-        return Err(Error::blocked(
-            "DataStoreConflict",
-            format!("The DataStore {name} does not belong to this Tenant."),
-        ));
-    }
-    if old.data["spec"]["tlsConfig"] != tls || !is_owned(&old, binding) {
-        let labels = json!({TENANT_LABEL: binding.tenant_name});
-        let patch = json!({"metadata": {"resourceVersion": old.resource_version(), "labels": labels}, "spec": {"tlsConfig": tls}});
-        api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
-            .await?;
-    }
-    Ok(())
-}
-
-/// A DataStore has no namespace, so Kubernetes cannot delete it with the Tenant.
-pub(super) async fn delete_data_store(context: &Context, binding: &mut Binding) -> Result<()> {
-    let ((api, _), name) = (data_stores(context), binding.service_name());
-    if binding.has_data_store
-        && none_if_not_found(api.get(&name).await)?.is_some_and(|old| is_owned(&old, binding))
-    {
-        none_if_not_found(api.delete(&name, &DeleteParams::default()).await)?;
-    }
-    binding.has_data_store = false;
     Ok(())
 }

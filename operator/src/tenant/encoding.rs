@@ -83,6 +83,7 @@ pub(super) fn from_record(context: &Context, record: &pb::Tenant) -> Option<Bind
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{api::tenant::SecretFormat, tenant::binding::PastRollback};
 
     #[test]
     fn a_binding_without_the_optional_fields_keeps_its_secret_address_and_ca() {
@@ -127,10 +128,11 @@ mod tests {
         assert_eq!(purpose(&record), "binding of tenant s");
     }
 
-    #[test]
-    fn the_largest_binding_fits_into_an_owner() {
+    #[tokio::test]
+    async fn the_largest_binding_fits_into_an_owner() {
         let mut binding = Binding::new(&"n".repeat(63), &"t".repeat(253), 1);
-        let ca = KeyPair::generate(&binding.tenant_name).unwrap();
+        let ca = KeyPair::generate(&binding.tenant_name, SecretFormat::Kamaji);
+        let ca = ca.await.unwrap();
         binding.ownership.previous_ca_pem = Some(ca.cert_pem.clone());
         binding.ownership.retiring_ca = Some((1, ca.clone()));
         binding.ownership.ca = ca;
@@ -146,7 +148,13 @@ mod tests {
             binding
                 .ownership
                 .remember_move(&format!("{number:016}"), &cluster);
+            binding.ownership.remember_rollback(PastRollback {
+                order: format!("{number:016}"),
+                at_unix: u32::MAX.into(),
+                is_complete: false,
+            });
         }
-        assert!(serde_json::to_vec(&durable_part(&binding)).unwrap().len() < 30 << 10);
+        let bytes = serde_json::to_vec(&durable_part(&binding)).unwrap().len();
+        assert!(bytes < 30 << 10, "{bytes}");
     }
 }

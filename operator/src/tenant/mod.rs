@@ -9,6 +9,7 @@ mod client_ca;
 mod credentials;
 mod encoding;
 pub(crate) mod fleet;
+mod kamaji;
 mod limits;
 mod locks;
 pub(crate) mod placement;
@@ -16,6 +17,7 @@ mod provision;
 mod reconcile;
 mod records;
 mod restore;
+mod rollback;
 mod scan;
 pub(crate) mod service;
 mod succession;
@@ -59,6 +61,7 @@ pub(crate) async fn run(fleet: Arc<Fleet>) {
     });
     tokio::select! {
         () = reconciling => {}
+        () = rollback::run(fleet.clone()) => {}
         () = scan::run(&fleet) => {}
         () = scan::watch_platform(&fleet, reconcile_all) => {}
     }

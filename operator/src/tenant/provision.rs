@@ -4,8 +4,8 @@ use super::binding::{Binding, Reservation};
 use super::fleet::Fleet;
 use super::limits::{self, Limits};
 use super::records::{is_unused, move_phase};
-use super::{credentials, placement, restore, service};
-use crate::api::tenant::TenantSpec;
+use super::{kamaji, placement, restore, service};
+use crate::api::tenant::{DeletionPolicy, TenantSpec};
 use crate::error::{Error, Result};
 use crate::pki;
 use holdfast_proto::admin as pb;
@@ -186,7 +186,7 @@ async fn delete_copy(
 
 /// Deletes the objects of a tenant that no longer exists, the binding last.
 pub(super) async fn forget(fleet: &Fleet, binding: &mut Binding) -> Result<()> {
-    credentials::delete_data_store(&fleet.context, binding).await?;
+    kamaji::delete_data_store(&fleet.context, binding, Some(DeletionPolicy::Delete)).await?;
     restore::delete_job(&fleet.context, binding).await?;
     service::delete(&fleet.context, binding).await?;
     fleet.remove(binding).await

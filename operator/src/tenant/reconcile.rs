@@ -4,7 +4,7 @@ use super::binding::{Binding, TENANT_LABEL};
 use super::fleet::Fleet;
 use super::records::{is_unused, move_phase};
 use super::restore::Progress;
-use super::{bind, client_ca, credentials, provision, restore, service};
+use super::{bind, client_ca, credentials, kamaji, provision, restore, service};
 use crate::api::tenant::{DeletionPolicy, SecretFormat, Tenant, TenantStatus};
 use crate::error::{Error, Result};
 use crate::status::{self, EventType, READY};
@@ -107,13 +107,7 @@ async fn report(
 ) -> Result<()> {
     let (kind, reason, message) = match result {
         Ok(ready) => (EventType::Normal, ready.reason, ready.message.to_owned()),
-        Err(Error::Blocked { reason, message }) => (EventType::Warning, *reason, message.clone()),
-        // Other texts can name objects of other namespaces.
-        Err(error) => (
-            EventType::Warning,
-            error.reason(),
-            "A step failed and is retried. The operator's log has the cause.".to_owned(),
-        ),
+        Err(error) => (EventType::Warning, error.reason(), error.public_message()),
     };
     let generation = tenant.metadata.generation;
     // A request that fails during a leader change says nothing about a tenant that was ready.
@@ -141,11 +135,26 @@ async fn report(
 
 /// Applies the deletion policy. It does not apply to tenants about which a decision is open.
 async fn release(fleet: &Fleet, tenant: &Tenant, own: &mut [Binding]) -> Result<()> {
-    let ([binding], true) = (own, finalizer::is_set(tenant)) else {
+    if !finalizer::is_set(tenant) {
+        return Ok(());
+    }
+    // While the Tenant exists, the chart's policy keeps Kamaji from deleting the keys. So it stays
+    // until a lost binding is rebuilt, and the DataStore is gone.
+    if own.is_empty() && tenant.spec.secret.format == SecretFormat::Kamaji {
+        fleet.require_all_listed().await?;
+    }
+    let policy = tenant.spec.deletion_policy;
+    for binding in own.iter_mut().filter(|it| it.has_data_store) {
+        match policy {
+            DeletionPolicy::Retain => kamaji::withdraw_secret(&fleet.context, binding).await?,
+            DeletionPolicy::Delete => kamaji::ensure_secret(fleet, binding).await.map(drop)?,
+        }
+        kamaji::delete_data_store(&fleet.context, binding, Some(policy)).await?;
+    }
+    let [binding] = own else {
         return Ok(());
     };
     binding.is_released = true;
-    credentials::delete_data_store(&fleet.context, binding).await?;
     // Kubernetes deletes the Secrets of the other formats, which have the Tenant as their owner.
     if tenant.spec.secret.format == SecretFormat::ClusterApi {
         credentials::keep_secrets(&fleet.context, binding, Vec::new()).await?;
@@ -157,7 +166,7 @@ async fn release(fleet: &Fleet, tenant: &Tenant, own: &mut [Binding]) -> Result<
         let record = fleet.confirm(binding).await?;
         is_discarded = !binding.is_provisioned() || record.as_ref().is_some_and(is_unused);
     }
-    if is_discarded || tenant.spec.deletion_policy == DeletionPolicy::Delete {
+    if is_discarded || policy == DeletionPolicy::Delete {
         provision::delete(fleet, binding).await?;
     }
     Ok(())
@@ -202,8 +211,25 @@ async fn serve(
     }
     status.quota = record.limits.get("bytes").copied().map(format_bytes);
     let client_ca = tenant.spec.client_ca;
-    let is_ca_trusted = client_ca::register(fleet, binding, client_ca, &mut record).await?;
-    let renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
+    let is_ca_trusted = client_ca::register(fleet, binding, &tenant.spec, &mut record).await?;
+    let is_for_kamaji = tenant.spec.secret.format == SecretFormat::Kamaji;
+    if is_for_kamaji && is_ca_trusted && !binding.has_data_store && !is_moving {
+        kamaji::raise_revision(fleet, binding, &mut record).await?;
+    }
+    let mut renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
+    // Recorded first, so that the DataStore is cleaned up even after an interruption.
+    binding.has_data_store |= is_for_kamaji;
+    fleet.save(binding).await?;
+    if binding.has_data_store {
+        renew_in = renew_in.min(kamaji::ensure_secret(fleet, binding).await?);
+    }
+    let data_store = if is_for_kamaji {
+        kamaji::ensure_data_store(&fleet.context, binding).await
+    } else {
+        kamaji::delete_data_store(&fleet.context, binding, None).await
+    };
+    fleet.save(binding).await?;
+    refusal = data_store.err().or(refusal);
     status.client_ca_generations = match is_ca_trusted {
         true => {
             client_ca::retire(fleet, binding, client_ca, &mut record).await?;
@@ -237,6 +263,12 @@ async fn serve(
             "Moving",
             "The tenant is served while it moves. New limits apply afterwards.",
         ),
+        (true, false) if is_for_kamaji && binding.ownership.ca.parse()?.rsa_key_pem().is_none() => {
+            (
+                "Serving",
+                "The tenant is served. Kamaji v1.0.0 cannot read its CA: for that release, raise clientCA.generation.",
+            )
+        }
         (true, false) => (
             "Serving",
             "The tenant is served, and its Secret is up to date.",
@@ -290,13 +322,29 @@ fn fenced_error() -> Error {
     )
 }
 
-/// Why a tenant that matches its spec is still not ready: a suspension or an alarm.
+/// Why a tenant that matches its spec is still not ready.
 fn impairment(record: &pb::Tenant) -> Option<Error> {
     if record.mode() != TenantMode::Active {
         return Some(Error::blocked(
             "Suspended",
             "The platform's administrator has suspended the tenant.",
         ));
+    }
+    // Damage is left out, because it is that of one member. The others serve the tenant.
+    let causes = [
+        ("importing", "an import is not finished"),
+        ("rolling_back", "a rollback is replacing its keys"),
+        (
+            "awaiting_rollback",
+            "it was reset, and needs a TenantRollback",
+        ),
+        ("fenced", "a migration to another store has fenced it"),
+        ("disk_short", "its cluster is short of disk space"),
+    ];
+    let holds = |kind: &str| record.conditions.iter().any(|it| it == kind);
+    if let Some((_, cause)) = causes.iter().find(|(kind, _)| holds(kind)) {
+        let message = format!("The tenant refuses requests, because {cause}.");
+        return Some(Error::blocked("NotServing", message));
     }
     let alarm = record.alarms.first()?;
     Some(Error::blocked(

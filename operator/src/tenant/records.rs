@@ -164,10 +164,15 @@ pub(super) fn absorb(
         if sealed.arrived_at_unix() > binding.arrived_at_unix() {
             (binding.cluster, binding.departures) = (sealed.cluster, sealed.departures);
         }
-        // A restore of the cluster undoes no order: the moves since its backup have still run.
+        // A restore of the cluster undoes no order: those since its backup have still run.
         let cached = std::mem::replace(&mut binding.ownership, sealed.ownership);
         if cached.moves.starts_with(&binding.ownership.moves) {
             binding.ownership.moves = cached.moves;
+        }
+        for past in cached.rollbacks {
+            if binding.ownership.past_rollback(&past.order).is_none() {
+                binding.ownership.remember_rollback(past);
+            }
         }
         let running = sealed.active_move.filter(|active| {
             use MovePhase::{Aborting, Copying, Fenced, Following};
@@ -232,7 +237,7 @@ fn move_reference(record: &pb::Tenant) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tenant::binding::ActiveMove;
+    use crate::tenant::binding::{ActiveMove, PastRollback};
 
     fn record(phase: MovePhase, reference: &str) -> pb::Tenant {
         let last_move = pb::Move {

@@ -18,7 +18,7 @@ use serde_json::json;
 use std::time::Duration;
 
 /// Bounds the pods that one namespace starts in the operator's.
-const RESTORES_PER_NAMESPACE_MAX: usize = 4;
+pub(super) const RESTORES_PER_NAMESPACE_MAX: usize = 4;
 const JOB_DEADLINE: Duration = Duration::from_hours(6);
 const RETRY_MIN_SECONDS: i64 = 20;
 const RETRY_MAX_SECONDS: i64 = 3600;
@@ -73,7 +73,7 @@ pub(super) fn source(
 }
 
 /// Parses `restoreFrom.at`. `None` selects the newest state.
-fn parse_unix_time(at: Option<&str>) -> Result<i64> {
+pub(super) fn parse_unix_time(at: Option<&str>) -> Result<i64> {
     let parsed = at.map_or(Ok(Timestamp::MAX), str::parse);
     let invalid = |_| {
         Error::blocked(
@@ -124,7 +124,8 @@ pub(super) async fn advance(
     let job = match jobs.get_opt(name).await? {
         Some(job) => job,
         None => {
-            objects::create_once(&jobs, &new_job(context, binding, access(fleet, source)?)?).await?
+            let job = new_job(fleet, binding, source, name, &["--with-users"])?;
+            objects::create_once(&jobs, &job).await?
         }
     };
     if has_condition(&job, "Complete") {
@@ -142,7 +143,8 @@ pub(super) async fn advance(
         }
         // The Job's log can name other tenants.
         let message = format!(
-            "The restore failed and is retried. Check restoreFrom.at and the quota, or ask the platform's administrator for `kubectl logs job/{name} -c download`, or `-c import`."
+            "The restore failed and is retried. Check restoreFrom.at and the quota, or ask the platform's administrator for `kubectl -n {} logs job/{name} -c download`, or `-c import`.",
+            context.settings.namespace
         );
         return Err(Error::blocked("RestoreFailed", message));
     }
@@ -153,7 +155,11 @@ pub(super) async fn advance(
     ))
 }
 
-fn has_condition(job: &Job, type_: &str) -> bool {
+pub(super) fn has_ended(job: &Job) -> bool {
+    has_condition(job, "Complete") || has_condition(job, "Failed")
+}
+
+pub(super) fn has_condition(job: &Job, type_: &str) -> bool {
     let mut conditions = job
         .status
         .iter()
@@ -162,8 +168,12 @@ fn has_condition(job: &Job, type_: &str) -> bool {
     conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
-/// The credentials of the new tenant's root. Kubernetes deletes them with the Job.
-async fn ensure_job_secret(context: &Context, binding: &Binding, job: &Job) -> Result<()> {
+/// The credentials of the tenant's root. Kubernetes deletes them with the Job.
+pub(super) async fn ensure_job_secret(
+    context: &Context,
+    binding: &Binding,
+    job: &Job,
+) -> Result<()> {
     let (api, name) = (context.api::<Secret>(), job.name_any());
     if api.get_opt(&name).await?.is_none() {
         let root = binding
@@ -171,7 +181,7 @@ async fn ensure_job_secret(context: &Context, binding: &Binding, job: &Job) -> R
             .ca
             .parse()?
             .issue(&pki::root_request(JOB_DEADLINE))?;
-        let mut metadata = objects::metadata(&name, &[(TENANT_LABEL, &name)]);
+        let mut metadata = objects::metadata(&name, &[(TENANT_LABEL, &binding.tenant_name)]);
         metadata.owner_references = job.owner_ref(&()).map(|owner| vec![owner]);
         let cas = context.cas();
         let texts = [
@@ -184,16 +194,20 @@ async fn ensure_job_secret(context: &Context, binding: &Binding, job: &Job) -> R
     Ok(())
 }
 
-/// A Job that downloads a snapshot in an init container, and then imports it into the new tenant.
-fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result<Job> {
-    let (
-        BackupAccess {
-            mut pod,
-            container,
-            flags,
-        },
-        name,
-    ) = (access, &binding.tenant_name);
+/// A Job that downloads a snapshot in an init container, and then runs `restore tenant` with
+/// `restore_flags`. Its pod waits for [`ensure_job_secret`].
+pub(super) fn new_job(
+    fleet: &Fleet,
+    binding: &Binding,
+    source: &RestoreSource,
+    name: &str,
+    restore_flags: &[&str],
+) -> Result<Job> {
+    let BackupAccess {
+        mut pod,
+        container,
+        flags,
+    } = access(fleet, source)?;
     let (mut download, mut import) = (container.clone(), container);
     download["name"] = "download".into();
     download["command"] = json!([
@@ -204,22 +218,24 @@ fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result
         SNAPSHOT_FILE
     ]);
     download["args"] = flags.into();
-    let host = objects::service_host(&binding.cluster, &context.settings.namespace);
+    let host = objects::service_host(&binding.cluster, &fleet.context.settings.namespace);
     import["name"] = "import".into();
     import["command"] = json!([
         "/usr/local/bin/holdfastctl",
         "restore",
         "tenant",
-        name,
+        binding.tenant_name,
         SNAPSHOT_FILE
     ]);
-    import["args"] = json!([
-        "--with-users",
-        format!("--endpoints=https://{host}:{CLIENT_PORT}"),
+    let endpoints = format!("--endpoints=https://{host}:{CLIENT_PORT}");
+    let connection = [
+        &endpoints,
         "--cacert=/etc/tenant/ca.crt",
         "--cert=/etc/tenant/tls.crt",
         "--key=/etc/tenant/tls.key",
-    ]);
+    ];
+    import["args"] = [restore_flags, &connection].concat().into();
+    import["terminationMessagePolicy"] = "FallbackToLogsOnError".into();
     // The import needs nothing that opens the backups of other tenants.
     import["envFrom"] = json!([]);
     import["volumeMounts"] = json!([
@@ -233,7 +249,7 @@ fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result
     pod["restartPolicy"] = "Never".into();
     pod["initContainers"] = json!([download]);
     pod["containers"] = json!([import]);
-    let metadata = objects::metadata(name, &[(TENANT_LABEL, name)]);
+    let metadata = objects::metadata(name, &[(TENANT_LABEL, &binding.tenant_name)]);
     Ok(serde_json::from_value(json!({
         "metadata": metadata,
         "spec": {

@@ -1,6 +1,6 @@
 //! The Service that gives a tenant its stable address.
 
-use super::binding::{Binding, TENANT_LABEL};
+use super::binding::{Binding, NAMESPACE_UID_LABEL, TENANT_LABEL};
 use super::fleet::Fleet;
 use crate::api::cluster::INTERNAL_LOAD_BALANCER;
 use crate::context::Context;
@@ -48,8 +48,14 @@ pub(crate) async fn ensure(fleet: &Fleet, binding: &Binding) -> Result<Service> 
         let keys = Vec::from_iter(annotations.keys().cloned()).join(",");
         annotations.insert(KEYS_ANNOTATION.to_owned(), keys);
     }
+    let labels = [
+        (TENANT_LABEL, &*binding.tenant_name),
+        (NAMESPACE_UID_LABEL, &binding.ownership.namespace_uid),
+    ];
     if let Some(service) = api.get_opt(name).await?
-        && service.labels().get(TENANT_LABEL) == Some(&binding.tenant_name)
+        && labels
+            .iter()
+            .all(|(key, value)| service.labels().get(*key).is_some_and(|it| it == value))
         && service.annotations().get(KEYS_ANNOTATION) == annotations.get(KEYS_ANNOTATION)
         && annotations
             .iter()
@@ -60,7 +66,7 @@ pub(crate) async fn ensure(fleet: &Fleet, binding: &Binding) -> Result<Service> 
     {
         return Ok(service);
     }
-    let mut metadata = objects::metadata(name, &[(TENANT_LABEL, &binding.tenant_name)]);
+    let mut metadata = objects::metadata(name, &labels);
     metadata.annotations = Some(annotations);
     let service = json!({
         "metadata": metadata,

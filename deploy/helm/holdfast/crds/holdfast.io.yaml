@@ -730,7 +730,7 @@ spec:
                     description: |-
                       `Plain` has `ca.crt`, `tls.crt`, `tls.key` and `endpoint`, for the user `root`. `ClusterAPI`
                       has the Secrets `NAME-apiserver-etcd-client` and `NAME-etcd`, for the user `kube-apiserver`.
-                      `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.serviceName`.
+                      `Kamaji` is `Plain`, with a DataStore that is named like `status.serviceName`.
                     enum:
                     - Plain
                     - ClusterAPI
@@ -1016,6 +1016,116 @@ spec:
         required:
         - spec
         title: TenantMove
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: tenantrollbacks.holdfast.io
+spec:
+  group: holdfast.io
+  names:
+    categories:
+    - holdfast
+    kind: TenantRollback
+    plural: tenantrollbacks
+    singular: tenantrollback
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.tenant
+      name: Tenant
+      type: string
+    - jsonPath: .spec.at
+      name: At
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Complete")].reason
+      name: Reason
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: Gives a Tenant the keys that it had at an earlier second, and discards all later writes. It runs once.
+        properties:
+          spec:
+            description: The order to roll a tenant back.
+            properties:
+              at:
+                description: A second in UTC, such as `2026-01-31T23:59:59Z`.
+                maxLength: 20
+                pattern: ^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$
+                type: string
+              tenant:
+                description: The name of a Tenant in this namespace.
+                maxLength: 253
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                type: string
+            required:
+            - at
+            - tenant
+            type: object
+            x-kubernetes-validations:
+            - message: a TenantRollback cannot be changed; create one with another name
+              rule: self == oldSelf
+          status:
+            description: The observed state of a rollback. Changing it does not repeat the rollback.
+            nullable: true
+            properties:
+              conditions:
+                default: []
+                description: '`Complete` is true when the tenant serves the earlier keys.'
+                items:
+                  description: Condition contains details for one aspect of the current state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: lastTransitionTime is the last time the condition transitioned from one status to another. This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: message is a human readable message indicating details about the transition. This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: observedGeneration represents the .metadata.generation that the condition was set based upon. For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date with respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: reason contains a programmatic identifier indicating the reason for the condition's last transition. Producers of specific condition types may define expected values and meanings for this field, and whether the values are considered a guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+              isFinal:
+                default: false
+                description: The order has ended, with or without success.
+                type: boolean
+              observedGeneration:
+                description: The generation of the spec that this status describes.
+                format: int64
+                nullable: true
+                type: integer
+            type: object
+        required:
+        - spec
+        title: TenantRollback
         type: object
     served: true
     storage: true

@@ -12,11 +12,11 @@ groups:
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastoperatornoleader
 
       # The sum omits the reason, so that an object that alternates between reasons fires, too. A
-      # move may copy for hours, and an aborted one never completes.
+      # move may copy for hours, and an aborted one never completes. A rollback concerns only its author.
       - alert: HoldfastObjectNotReady
         expr: >-
           sum by (kind) (holdfast_operator_objects{namespace="holdfast", status!="True",
-          reason!~"Copying|Aborted"}) > 0
+          reason!~"Copying|Aborted", kind!="TenantRollback"}) > 0
         for: 15m
         labels: {severity: warning, cause: not_ready}
         annotations:

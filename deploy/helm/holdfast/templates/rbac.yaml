@@ -11,7 +11,10 @@ rules:
   # Clusters and moves in other namespaces only get a condition.
   - {apiGroups: [holdfast.io], resources: [holdfastclusters, tenantmoves], verbs: [list, watch]}
   - {apiGroups: [holdfast.io], resources: [tenants], verbs: [get, list, watch, patch]}
-  - {apiGroups: [holdfast.io], resources: [holdfastclusters/status, tenantmoves/status, tenants/status], verbs: [patch]}
+  - {apiGroups: [holdfast.io], resources: [tenantrollbacks], verbs: [get, list, watch]}
+  - apiGroups: [holdfast.io]
+    resources: [holdfastclusters/status, tenantmoves/status, tenantrollbacks/status, tenants/status]
+    verbs: [patch]
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [namespaces], verbs: [get, list]}
   # The zones of the members.
@@ -20,6 +23,8 @@ rules:
   # OwnerReferencesPermissionEnforcement requires delete for changing an owner.
   - {apiGroups: [""], resources: [secrets], verbs: [get, create, update, delete]}
   - {apiGroups: [kamaji.clastix.io], resources: [datastores], verbs: [get, create, patch, delete]}
+  # A DataStore stays while a control plane names it.
+  - {apiGroups: [kamaji.clastix.io], resources: [tenantcontrolplanes], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -55,7 +60,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: holdfast
 subjects:
   - {kind: ServiceAccount, name: holdfast-operator, namespace: {{ $.Release.Namespace | quote }}}
 {{- end }}
-{{- /* Roles for consumers. Neither may write a Tenant's status. The role admin includes edit. */}}
+{{- /* Roles for consumers. Neither may write a status. The role admin includes edit. */}}
 {{- range $role, $verbs := dict "view" "get, list, watch" "edit" "get, list, watch, create, update, patch, delete, deletecollection" }}
 {{- $label := dict (print "rbac.authorization.k8s.io/aggregate-to-" $role) (toString $.Values.rbac.aggregate) }}
 ---
@@ -64,5 +69,5 @@ kind: ClusterRole
 metadata:
   {{- include "holdfast.metadata" (list $ (print "holdfast-tenants-" $role) $label) | nindent 2 }}
 rules:
-  - {apiGroups: [holdfast.io], resources: [tenants], verbs: [{{ $verbs }}]}
+  - {apiGroups: [holdfast.io], resources: [tenants, tenantrollbacks], verbs: [{{ $verbs }}]}
 {{- end }}
