@@ -1,5 +1,5 @@
-# Minimal schemas of our own for the Prometheus operator and Kamaji. The API server refuses every
-# other field. Before you add one, look up its name and type in the API reference of its project.
+# Minimal schemas of our own for the Prometheus operator. The API server refuses every other field.
+# Before you add one, look up its name and type in the API reference of that project.
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -90,47 +90,3 @@ spec:
                           for: {type: string, pattern: '^(0|([0-9]+(y|w|d|h|m|s|ms))+)$'}
                           labels: {type: object, additionalProperties: {type: string}}
                           annotations: {type: object, additionalProperties: {type: string}}
----
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: datastores.kamaji.clastix.io}
-spec:
-  group: kamaji.clastix.io
-  names: {kind: DataStore, plural: datastores}
-  scope: Cluster
-  versions:
-  - name: v1alpha1
-    served: true
-    storage: true
-    schema:
-      openAPIV3Schema:
-        type: object
-        required: [spec]
-        properties:
-          spec:
-            type: object
-            required: [driver, endpoints]
-            properties:
-              exclusive: {type: boolean}
-              driver: {type: string, enum: [etcd]}
-              endpoints: {type: array, minItems: 1, items: {type: string}}
-              tlsConfig:
-                type: object
-                required: [certificateAuthority, clientCertificate]
-                properties:
-                  certificateAuthority: &key-pair
-                    type: object
-                    required: [certificate, privateKey]
-                    properties:
-                      certificate: &secret-entry
-                        type: object
-                        properties:
-                          secretReference:
-                            type: object
-                            required: [namespace, name, keyPath]
-                            properties:
-                              namespace: {type: string}
-                              name: {type: string}
-                              keyPath: {type: string}
-                      privateKey: *secret-entry
-                  clientCertificate: *key-pair

@@ -53,7 +53,14 @@ load_images() {
 
     install -D -t root/usr/local/bin "$(command -v busybox)"
     import_image registry.example/pause:1 '{"Cmd": ["/usr/local/bin/busybox", "sleep", "9999999"]}'
-    install -CD -t programs/kubernetes "$(command -v kube-apiserver)"
-    link_programs kubernetes kube-apiserver
-    import_image registry.example/kube-apiserver:v1.34.3 '{"Env": ["PATH=/usr/local/bin"]}'
+    # shellcheck disable=SC2046
+    install -CD -t programs/kubernetes $(command -v kube-{apiserver,controller-manager,scheduler}) "$kamaji/kamaji"
+    link_programs kubernetes kube-{apiserver,controller-manager,scheduler}
+    ln -s /programs/kubernetes/kamaji root/kamaji
+    install -d -m 1777 root/tmp
+    name=registry.example/kube-apiserver:v1.34.3
+    import_image "$name" '{"Env": ["PATH=/usr/local/bin"], "User": "65532:65532"}'
+    # Kamaji v1.0.0 accepts no newer Kubernetes than v1.30.2, but its flags work with these programs.
+    on_all_nodes ctr images tag "$name" registry.k8s.io/kube-{apiserver,controller-manager,scheduler}:v1.30.2 \
+        docker.io/clastix/kamaji:v1.0.0
 }

@@ -115,7 +115,8 @@ END
     eventually curl -fsS http://10.77.0.1:9000/minio/health/ready
 }
 
-# Several clusters with the default requests would not fit on a small machine.
+# Several clusters with the default requests would not fit on a small machine. There is no registry
+# either, so Kamaji's pods must not pull.
 ignore_requests() {
     kubectl create -f - <<END
 apiVersion: admissionregistration.k8s.io/v1beta1
@@ -127,6 +128,11 @@ spec:
   mutations:
   - patchType: JSONPatch
     jsonPatch: {expression: '[JSONPatch{op: "remove", path: "/spec/containers/0/resources"}]'}
+  - patchType: ApplyConfiguration
+    applyConfiguration:
+      expression: >-
+        Object{spec: Object.spec{containers: object.spec.containers.map(it,
+          Object.spec.containers{name: it.name, imagePullPolicy: "IfNotPresent"})}}
 ---
 apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicyBinding

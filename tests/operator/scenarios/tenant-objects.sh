@@ -1,5 +1,6 @@
 # A tenant keeps its data when its objects are deleted, and return from Git or from an export.
 use_cluster
+install_kamaji_crds
 new_tenant shop 'secret: {format: Kamaji}'
 exported secrets -l holdfast.io/binding >bindings.json
 # This Tenant is newer than the copy of the Secrets.
@@ -31,7 +32,7 @@ trusts() { field ".status.clientCAGenerations == $1" tenant shop -n apps; }
 change 'clientCA: {generation: 2}' tenant shop -n apps
 eventually trusts '[1, 2]'
 await_tenant shop
-not cmp -s {old,shop}/kamaji-ca.key
+not cmp -s {old,shop}/tls.crt
 has_key old shop
 change 'clientCA: {minGeneration: 2}' tenant shop -n apps
 eventually trusts '[2]'

@@ -33,25 +33,15 @@ eventually field '.spec.type == "LoadBalancer" and .metadata.annotations.scheme 
 change 'serviceType: null' tenant plain -n apps
 eventually field '.spec.type == "ClusterIP" and .metadata.annotations.scheme == null' service tenant--apps--plain
 
-# Kamaji reads the entries that the DataStore names, and signs a certificate for each control plane.
-new_tenant kamaji 'secret: {format: Kamaji}'
-store=datastore/tenant--apps--kamaji
+# The scenarios kamaji-* use the DataStore.
+order_tenant kamaji 'secret: {format: Kamaji}'
+reports KamajiMissing tenant kamaji -n apps
+install_kamaji_crds
+await_tenant kamaji
 as kamaji tenant get -w json | jq -e '.limits["auto-compaction-seconds"] == 900'
-field .spec.exclusive "$store"
-entry() { field ".spec.tlsConfig.$1.secretReference | select(.namespace == \"apps\") | .name + \"/\" + .keyPath" "$store"; }
-mkdir plane
-field '"https://" + .spec.endpoints[0]' "$store" >plane/endpoint
-cp "$(entry certificateAuthority.certificate)" plane/ca.crt
-cp "$(entry clientCertificate.certificate)" plane/tls.crt
-cp "$(entry clientCertificate.privateKey)" plane/tls.key
-as plane user add plane --no-password
-as plane user grant-role plane root
-openssl req -new -key plane/tls.key -subj /CN=plane |
-    openssl x509 -req -CA plane/ca.crt -CAkey "$(entry certificateAuthority.privateKey)" \
-        -extfile <(echo extendedKeyUsage=clientAuth) -out plane/tls.crt
-has_key plane kamaji
+field .spec.exclusive datastore/tenant--apps--kamaji
 k -n apps delete tenant kamaji
-refuses NotFound k get "$store"
+refuses NotFound k get datastore/tenant--apps--kamaji
 
 # Keys that would vanish with a pod are not created, and neither is their tenant.
 refuses 'would be lost' on main-0 tenant create by-hand --out /tmp/by-hand
