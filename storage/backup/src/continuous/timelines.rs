@@ -154,12 +154,12 @@ impl Timelines {
     ///
     /// In a timeline that both releases have written, a manifest is older if the last leader saw it
     /// when it began. Otherwise term and time must both say so: a clock may have been wrong, and
-    /// terms repeat after disks were reverted.
+    /// terms repeat after disks were reverted. An unreadable manifest has neither.
     fn newer_old_backups(&self) -> Option<u64> {
         let is_newer = |(id, number, old): &&(String, u64, OldManifest)| {
             let precedes = |own: &Manifest| {
                 *number <= own.old_number
-                    || (old.term < own.term && old.time_ms() <= unix_ms(own.time()))
+                    || ((1..own.term).contains(&old.term) && old.time_ms() <= unix_ms(own.time()))
             };
             match (self.all.get(id), self.last_end()) {
                 (Some(Ok(own)), _) if precedes(&own.manifest) => false,

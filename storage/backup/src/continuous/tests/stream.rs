@@ -249,3 +249,15 @@ async fn a_manifest_of_release_0_2_0_is_older_if_a_leader_saw_it_or_if_term_and_
         assert!(open_newest(&world).await.unwrap().is_newest);
     }
 }
+
+#[tokio::test]
+async fn a_damaged_manifest_of_release_0_2_0_may_be_the_newest_until_a_leader_has_seen_it() {
+    let mut world = backed_up().await;
+    let old = write_old_manifest(&world, world.timeline().id, 1, 0).await;
+    fs::write(old, "damaged").unwrap();
+    let refusal = open_newest(&world).await.err().unwrap();
+    assert!(refusal.contains("those of Holdfast 0.2.0"), "{refusal}");
+    world.elect();
+    world.round().await;
+    assert!(open_newest(&world).await.unwrap().is_newest);
+}
