@@ -55,12 +55,10 @@ fn check(output: &Output, code: i32, stderr: &str) {
 fn help_and_version_succeed() {
     for (arguments, expected) in [
         (&[][..], "holdfastctl [OPTIONS] <COMMAND>"),
-        (&["--help"], "ETCDCTL_ENDPOINTS"),
-        (&["-h"], "A flag takes precedence over its variable"),
-        (
-            &["help", "lease", "grant"],
-            "holdfastctl lease grant [OPTIONS] <TTL>",
-        ),
+        (&["--help"], "\nBack up and restore:\n  snapshot "),
+        (&["-h"], "`holdfastctl options` lists the global flags"),
+        (&["options"], "A flag takes precedence over its variable"),
+        (&["help", "lease", "grant"], "holdfastctl lease grant <TTL>"),
         (&["get", "--help"], "--print-value-only"),
         (
             &["get", "a", "-h"],
@@ -96,7 +94,7 @@ fn every_listed_command_has_its_own_help() {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let lists = text.split("\n\n").filter_map(|part| part.split_once(":\n"));
         lists
-            .filter(|(title, _)| *title == "Commands")
+            .filter(|(title, _)| arguments.len() == 1 || *title == "Commands")
             .flat_map(|(_, list)| list.lines())
             .filter_map(|line| line[2..].split(' ').next())
             .filter(|name| !["", "help"].contains(name))
@@ -412,7 +410,10 @@ fn subcommands_have_manual_pages() {
     let folder = tempfile::tempdir().unwrap();
     check(&run(&["man", folder.path().to_str().unwrap()]), 0, "");
     let page = std::fs::read_to_string(folder.path().join("holdfastctl-lease-grant.1"));
-    assert!(page.unwrap().contains("Grant a lease"));
+    let page = page.unwrap();
+    assert!(page.contains("Grant a lease") && page.contains("holdfastctl lease grant 60"));
+    let root = std::fs::read_to_string(folder.path().join("holdfastctl.1")).unwrap();
+    assert!(root.contains("cacert") && !page.contains("cacert"));
 }
 
 /// zsh completes only inside its line editor, so this starts one in a pseudoterminal.

@@ -6,6 +6,7 @@ use clap::{Command, CommandFactory, Error, error::ErrorKind};
 
 use super::{
     command::{AboutCommand, Cli},
+    help,
     pflag::CommandLine,
 };
 use crate::{Exit, Failure, output};
@@ -33,23 +34,17 @@ fn with_short_labels(command: Command) -> Command {
 }
 
 /// The text to print, if `error` is a request for help or for the version.
-pub(super) fn requested(line: &CommandLine<'_>, error: &Error) -> Option<String> {
+pub(super) fn requested(root: &Command, line: &CommandLine<'_>, error: &Error) -> Option<String> {
     match error.kind() {
         ErrorKind::DisplayVersion => Some(version()),
         // As in etcdctl, a missing command is no error.
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         | ErrorKind::MissingSubcommand => {
-            // Without pflag's syntax, the help shows switches without their optional value.
-            let mut words = line.words();
-            if error.kind() != ErrorKind::DisplayHelp {
-                words.push("-h".into());
-            }
-            let plain = root().try_get_matches_from(words).err();
-            let plain = plain.filter(|plain| plain.kind() == ErrorKind::DisplayHelp);
-            let help = plain.as_ref().unwrap_or(error).to_string();
-            // clap does not wrap the usage line.
-            Some(holdfast_runtime::terminal::wrap(&help, output::width()))
+            // `help lease grant` asks for the same as `lease grant --help`.
+            let words = line.words().into_iter().skip(1);
+            let line = CommandLine::new(root, words.filter(|word| word != "help"));
+            Some(help::text(line.names()))
         }
         _ => None,
     }
@@ -60,10 +55,8 @@ pub(super) fn run(command: &AboutCommand) -> Result<String, Failure> {
     match command {
         AboutCommand::Version => Ok(version()),
         AboutCommand::Options => {
-            let help = root()
-                .help_template("{options}{after-help}")
-                .render_long_help();
-            Ok(help.to_string())
+            let mut root = root().help_template("{options}{after-help}");
+            Ok(root.render_help().to_string())
         }
         AboutCommand::Completion { shell } => {
             let mut script = Vec::new();
@@ -71,7 +64,7 @@ pub(super) fn run(command: &AboutCommand) -> Result<String, Failure> {
             Ok(String::from_utf8_lossy(&script).into_owned())
         }
         AboutCommand::Man { directory } => {
-            clap_mangen::generate_to(root(), directory).map_err(|error| {
+            clap_mangen::generate_to(help::commands(), directory).map_err(|error| {
                 let text = format!("cannot write to {}: {error}", directory.display());
                 Failure::new(Exit::Error, text)
             })?;

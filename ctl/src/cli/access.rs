@@ -42,7 +42,7 @@ pub(crate) enum UserCommand {
     },
     /// Grant a role to a user.
     GrantRole { name: String, role: String },
-    /// Show or change the limits of a user: weight, units-per-second, quota-bytes (Holdfast only).
+    /// Show or change the limits of a user: weight, units-per-second, quota-bytes.
     ///
     /// A user without a value of its own has the largest of its roles.
     Limit(LimitArgs),
@@ -103,7 +103,7 @@ pub(crate) enum RoleCommand {
     /// Grant a role a permission on a key, or on the range from key up to but not including range
     /// end.
     GrantPermission(GrantArgs),
-    /// Show or change the limits of a role: weight, units-per-second, quota-bytes (Holdfast only).
+    /// Show or change the limits of a role: weight, units-per-second, quota-bytes.
     ///
     /// They apply to each of its users separately.
     Limit(LimitArgs),

@@ -119,6 +119,7 @@ pub(crate) struct CheckPerfArgs {
 
 #[derive(Args)]
 pub(crate) struct DevClusterArgs {
+    /// The number of members, from 1 to 7; default: 3.
     pub(crate) members: Option<String>,
     /// First port; an existing cluster keeps its recorded port; default: 2379.
     #[arg(long)]

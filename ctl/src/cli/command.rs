@@ -15,7 +15,7 @@ Each global flag has a variable, such as ETCDCTL_ENDPOINTS or ETCDCTL_WRITE_OUT.
 A flag takes precedence over its variable.
 Durations are written as 300ms, 5s or 1m30s.";
 
-/// The command line client of Holdfast. It uses the etcd v3 API and accepts etcdctl's commands.
+/// The command line client of Holdfast. It accepts etcdctl's commands.
 #[derive(Parser)]
 #[command(name = "holdfastctl", version, after_help = ENVIRONMENT, disable_help_flag = true)]
 pub(super) struct Cli {
@@ -58,7 +58,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         interactive: bool,
     },
-    /// Watch a key or a range and print each event, or run a command for each event.
+    /// Print each change of a key or a range, or run a command for it.
     ///
     /// The command gets ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and
     /// ETCD_WATCH_VALUE in its environment.
@@ -90,9 +90,10 @@ pub(crate) enum Command {
     /// tenant. The exit code is 0 if healthy, 8 with warnings, 1 with a critical problem, and 2
     /// without a connection.
     Status,
-    /// Serve a web console for the cluster on this machine, until interrupted.
+    /// Show the cluster in a web browser.
     ///
-    /// It prints a link that works once. The pages act with your certificate or login.
+    /// It serves the pages on this machine until interrupted, and prints a link that works once.
+    /// The pages act with your certificate or login.
     Console {
         /// Open the link in the default browser.
         #[arg(long)]
@@ -119,23 +120,23 @@ pub(crate) enum Command {
     /// Manage alarms.
     #[command(subcommand)]
     Alarm(cluster::AlarmCommand),
-    /// Defragment the store of each endpoint, to return free space to the file system.
+    /// Return each endpoint's free space to the file system.
     #[command(arg = ignored_arguments())]
     Defrag {
         /// Use the endpoints of all members instead of --endpoints.
         #[arg(long)]
         cluster: bool,
     },
-    /// Show who uses what on one member now, by tenant and by user, until interrupted (Holdfast
-    /// only).
+    /// Show the busiest tenants and users of one member.
     ///
-    /// Administrators of the platform see all tenants, those of a tenant their own.
+    /// It runs until interrupted. Administrators of the platform see all tenants, those of a tenant
+    /// their own. -w table adds weights, streams and request units, which measure the work of
+    /// requests for the limit units-per-second.
     Top(tenant::TopArgs),
     /// Check the performance of the cluster.
     #[command(subcommand)]
     Check(cluster::CheckCommand),
-    /// Run a cluster of 1 to 7 members (default 3) on this machine, for development and tests
-    /// (Holdfast only).
+    /// Run a cluster on this machine, for development and tests.
     ///
     /// The directory --dir holds the CAs and certificates, and a data directory and a log for each
     /// member. All ports require TLS 1.3 and client certificates. Authentication is enabled, with
@@ -148,7 +149,7 @@ pub(crate) enum Command {
     /// command with the same directory to start the same cluster again. Fails if a member exits
     /// before the cluster is ready. Later, runs until the last member exits.
     DevCluster(cluster::DevClusterArgs),
-    /// Use this cluster as the discovery service for new clusters (Holdfast only).
+    /// Use this cluster as the discovery service for new clusters.
     #[command(subcommand)]
     Discovery(cluster::DiscoveryCommand),
     /// Manage users.
@@ -157,16 +158,16 @@ pub(crate) enum Command {
     /// Manage roles, which are named sets of permissions on keys.
     #[command(subcommand)]
     Role(access::RoleCommand),
-    /// Manage all roles, users and token issuers as a YAML file (Holdfast only).
+    /// Manage all roles, users and token issuers as a YAML file.
     #[command(subcommand)]
     Access(access::AccessCommand),
-    /// Show your tenant, user and roles (Holdfast only).
+    /// Show your tenant, user and roles.
     Whoami,
-    /// Show whether you may read or write a key or range, and why (Holdfast only).
+    /// Show whether you may read or write a key or range, and why.
     ///
     /// The exit code is 0 for yes, and 10 for no.
     CanI(access::CanIArgs),
-    /// List who may read or write a key, or any key of a range (Holdfast only).
+    /// List who may read or write a key, or any key of a range.
     ///
     /// The role holdfast:backup counts as reading all keys, because a snapshot contains them.
     WhoCan(access::PermissionArgs),
@@ -175,55 +176,55 @@ pub(crate) enum Command {
     /// While it is disabled, every client has full access.
     #[command(subcommand)]
     Auth(access::AuthCommand),
-    /// Create and show certificates (Holdfast only).
+    /// Create and show certificates.
     #[command(subcommand)]
     Cert(cert::CertCommand),
-    /// Manage tenants, each with its own keys, users and limits (Holdfast only).
+    /// Manage tenants, each with its own keys, users and limits.
     #[command(subcommand)]
     Tenant(tenant::TenantCommand),
-    /// Verify audit log files, without a server (Holdfast only).
+    /// Verify audit log files, without a server.
     ///
     /// A directory selects all audit logs in it. A log includes its rotated files and its
     /// retained logs.
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// Manage the keys that sign tokens (Holdfast only).
+    /// Manage the keys that sign tokens.
     #[command(subcommand)]
     TokenKey(access::TokenKeyCommand),
-    /// Manage the encryption at rest (Holdfast only).
+    /// Manage the encryption at rest.
     #[command(subcommand)]
     Encryption(access::EncryptionCommand),
-    /// Show and finalize an upgrade to a new release (Holdfast only).
+    /// Show and finalize an upgrade to a new release.
     #[command(subcommand)]
     Upgrade(cluster::UpgradeCommand),
-    /// Manage the security profile of a cluster (Holdfast only).
+    /// Manage the security profile of a cluster.
     #[command(subcommand)]
     Profile(access::ProfileCommand),
     /// Save, check and restore snapshots of Holdfast and etcd.
     #[command(subcommand)]
     Snapshot(backup::SnapshotCommand),
-    /// List, check and export the backups that a server uploads to --backup-url.
+    /// List, check and export the continuous backups at --backup-url.
     ///
     /// No server needs to run. Credentials come from the variables AWS_*, AZURE_* or GOOGLE_*.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Restore one tenant, a whole cluster, or the tenants of a lost site.
+    /// Restore one tenant, a whole cluster, or a lost site.
     ///
     /// Each reads a snapshot file or the archive at --backup-url, and describes it before it changes
     /// anything.
     #[command(subcommand)]
     Restore(restore::RestoreCommand),
-    /// Move a running etcd, or a tenant, into a new tenant or cluster, with the same revisions.
+    /// Move a running etcd, or a tenant, into a new tenant or cluster.
     ///
-    /// The global flags name the target, with the credentials of its root. The source needs root,
-    /// too.
+    /// The revisions stay the same. The global flags name the target, with the credentials of its
+    /// root. The source needs root, too.
     Migrate(migrate::MigrateArgs),
     /// Copy keys and their changes to another cluster.
     ///
     /// It runs until interrupted, and prints the number of copied changes every 30 seconds. Leases,
     /// revisions and users are not copied: `migrate` does that.
     MakeMirror(migrate::MirrorArgs),
-    /// Recover access or a member after a failure (Holdfast only).
+    /// Recover access or a member after a failure.
     #[command(subcommand)]
     Recover(backup::RecoverCommand),
 }

@@ -36,56 +36,53 @@ pub(crate) struct GlobalArgs {
     pub(crate) command_timeout: Duration,
     /// Timeout for connecting to the endpoints.
     #[arg(long, global = true, value_parser = parse_duration)]
-    #[arg(hide_short_help = true, default_value = "2s")]
+    #[arg(default_value = "2s")]
     pub(crate) dial_timeout: Duration,
     /// Interval after which an idle connection is pinged.
     #[arg(long, global = true, value_parser = parse_duration)]
-    #[arg(hide_short_help = true, default_value = "2s")]
+    #[arg(default_value = "2s")]
     pub(crate) keepalive_time: Duration,
     /// Close the connection if a ping is not answered within this time.
     #[arg(long, global = true, value_parser = parse_duration)]
-    #[arg(hide_short_help = true, default_value = "6s")]
+    #[arg(default_value = "6s")]
     pub(crate) keepalive_timeout: Duration,
     /// Maximum size of a request, such as 4Mi; 0 for 2 MiB.
-    #[arg(long, global = true, hide_short_help = true, default_value_t)]
-    #[arg(value_parser = parse_size)]
+    #[arg(long, global = true, default_value_t, value_parser = parse_size)]
     pub(crate) max_request_bytes: i64,
     /// Maximum size of a response, such as 4Mi; 0 for 2 GiB.
-    #[arg(long, global = true, hide_short_help = true, default_value_t)]
-    #[arg(value_parser = parse_size)]
+    #[arg(long, global = true, default_value_t, value_parser = parse_size)]
     pub(crate) max_recv_bytes: i64,
     /// Plaintext for endpoints without a scheme, if no TLS file is given; default: true.
-    #[arg(long, global = true, hide_short_help = true, default_value_t = true)]
+    #[arg(long, global = true, default_value_t = true)]
     pub(crate) insecure_transport: bool,
     /// Accept any server certificate (for tests only).
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true)]
     pub(crate) insecure_skip_tls_verify: bool,
     /// Password of --user.
-    #[arg(long, global = true, hide_short_help = true, default_value_t)]
+    #[arg(long, global = true, default_value_t)]
     pub(crate) password: String,
     /// Authenticate with this token.
-    #[arg(long, global = true, value_name = "TOKEN")]
-    #[arg(hide_short_help = true, default_value_t)]
+    #[arg(long, global = true, value_name = "TOKEN", default_value_t)]
     pub(crate) auth_jwt_token: String,
     /// Authenticate with the token in this file instead of --user; read again if it is refused.
-    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
+    #[arg(long, global = true, value_name = "FILE")]
     pub(crate) token_file: Option<String>,
     /// Print keys, values and ids in hexadecimal.
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true)]
     pub(crate) hex: bool,
     /// Print the global flags in use to stderr.
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true)]
     pub(crate) debug: bool,
     /// Not supported: endpoints are not looked up in DNS.
-    #[arg(short, long, global = true, hide_short_help = true, default_value_t)]
+    #[arg(short, long, global = true, default_value_t)]
     pub(crate) discovery_srv: String,
     /// Not supported, like --discovery-srv.
-    #[arg(long, global = true, hide_short_help = true, default_value_t)]
+    #[arg(long, global = true, default_value_t)]
     pub(crate) discovery_srv_name: String,
     /// No effect, like --discovery-srv; default: true.
-    #[arg(long, global = true, hide_short_help = true, default_value_t = true)]
+    #[arg(long, global = true, default_value_t = true)]
     pub(crate) insecure_discovery: bool,
-    /// Print help: a summary with -h, everything with --help.
+    /// Print help.
     #[arg(short, long, alias = "help-all", global = true, action = ArgAction::Help)]
     pub(crate) help: Option<bool>,
 }

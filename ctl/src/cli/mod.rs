@@ -13,8 +13,10 @@ mod cert;
 mod cluster;
 mod command;
 mod environment;
+mod examples;
 mod global_args;
 mod globals;
+mod help;
 mod keys;
 mod migrate;
 mod pflag;
@@ -66,7 +68,7 @@ pub(crate) fn parse(
     let given = match line.matches() {
         Ok(given) => given,
         Err(error) => {
-            let text = about::requested(&line, &error);
+            let text = about::requested(&root, &line, &error);
             return text.map(Parsed::Help).ok_or_else(|| line.failure(error));
         }
     };

@@ -57,6 +57,11 @@ impl<'a> CommandLine<'a> {
         self.path.last().unwrap_or(&self.root)
     }
 
+    /// The names of the command and its parents, without that of the program.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.path.iter().map(|command| command.get_name())
+    }
+
     /// The words in the order for clap, after the name of the program.
     pub(super) fn words(&self) -> Vec<OsString> {
         let names = self.commands().map(|command| command.get_name().into());

@@ -9,11 +9,15 @@ pub fn reference_page() -> String {
     root.build();
     let mut page = generated_page("Commands of holdfastctl");
     page += &paragraph(&sentence(root.get_about()));
-    for command in subcommands(&root) {
-        let (name, summary) = (command.get_name(), sentence(command.get_about()));
-        page += &item(&format!("[`{name}`](#{name}): {summary}"));
+    for (task, commands) in super::help::tasks(&root) {
+        page += &paragraph(&format!("{task}:"));
+        for command in commands {
+            let (name, summary) = (command.get_name(), sentence(command.get_about()));
+            page += &item(&format!("[`{name}`](#{name}): {summary}"));
+        }
+        page += "\n";
     }
-    page += "\n## Global flags\n\n";
+    page += "## Global flags\n\n";
     page += &paragraph(&sentence(root.get_after_help()).replace('\n', " "));
     page += &list(root.get_arguments().filter(|arg| arg.is_global_set()));
     for command in subcommands(&root) {

@@ -44,15 +44,15 @@ fn the_help_of_every_command_of_the_client_fits_the_terminal() {
     holdfast_only!();
     for columns in SCREEN_WIDTHS {
         let help = |arguments: &[&str]| shown(&holdfastctl(), arguments, columns);
-        assert!(flags_in(&help(&["-h"])) < flags_in(&help(&["--help"])));
-        // Visit all subcommands, which each help text lists under "Commands".
+        assert!(flags_in(&help(&["options"])) > 20);
+        // Visit all subcommands, which each help text lists under "Commands", or by task.
         let (mut waiting, mut seen) = (vec![String::new()], 0);
         while let Some(path) = waiting.pop() {
             let words: Vec<&str> = path.split_whitespace().chain(["--help"]).collect();
             let text = help(&words);
             seen += 1;
             let lists = text.split("\n\n").filter_map(|part| part.split_once(":\n"));
-            for (_, list) in lists.filter(|(title, _)| *title == "Commands") {
+            for (_, list) in lists.filter(|(title, _)| path.is_empty() || *title == "Commands") {
                 let names = list.lines().filter_map(|line| line[2..].split(' ').next());
                 let names = names.filter(|name| !["", "help"].contains(name));
                 waiting.extend(names.map(|name| format!("{path} {name}")));
