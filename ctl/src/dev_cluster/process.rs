@@ -5,7 +5,7 @@
 use std::{
     ffi::{OsStr, OsString},
     fs::{File, OpenOptions},
-    io::{Read as _, Seek, SeekFrom},
+    io::{self, IsTerminal, Read as _, Seek, SeekFrom},
     os::unix::{
         ffi::{OsStrExt, OsStringExt},
         fs::OpenOptionsExt,
@@ -16,6 +16,7 @@ use std::{
 };
 
 use futures::future::select_all;
+use holdfast_runtime::terminal::{hanging, width_of};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
@@ -98,9 +99,13 @@ impl Process {
         }
     }
 
-    /// The last lines of the log.
+    /// The last lines of the log. A terminal gets only the problems among them, without JSON.
     pub(super) fn log_tail(&self) -> String {
-        tail(&self.log).unwrap_or_default()
+        let tail = tail(&self.log).unwrap_or_default();
+        if io::stderr().is_terminal() {
+            return tail.lines().map(readable_problem).collect();
+        }
+        tail
     }
 }
 
@@ -181,7 +186,22 @@ fn exit_with_parent(_parent: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn tail(path: &Path) -> std::io::Result<String> {
+/// A line of the log for a person; empty unless it reports a problem.
+fn readable_problem(line: &str) -> String {
+    let event: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    let parts = ["level", "msg", "error"].map(|name| event[name].as_str());
+    match parts[0] {
+        // Invalid settings and panics are reported as plain text.
+        None => format!("{line}\n"),
+        Some("debug" | "info") => String::new(),
+        Some(_) => {
+            let text = Vec::from_iter(parts.into_iter().flatten()).join(": ");
+            hanging("  ", &text, 4, width_of(io::stderr()))
+        }
+    }
+}
+
+fn tail(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;

@@ -220,6 +220,25 @@ fn a_taken_port_is_reported_in_readable_lines() {
 }
 
 #[test]
+fn dev_cluster_shows_why_a_member_failed_without_json_only_at_a_terminal() {
+    holdfast_only!();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    for columns in [Some(80), None] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new(holdfastctl());
+        command.env_clear().current_dir(folder.path());
+        command.args(["dev-cluster", "1", &format!("--base-port={port}")]);
+        let mut screen = Screen::start(command, columns);
+        assert!(!screen.wait());
+        let lines = [screen.shown.lines(), screen.errors.lines()].concat();
+        let text = lines.join("\n").replace("\n    ", " ");
+        assert!(text.contains("Address already in use"), "{text}");
+        assert_eq!(text.contains(r#"{"level":"#), columns.is_none(), "{text}");
+    }
+}
+
+#[test]
 #[ignore = "needs root"]
 fn a_directory_that_another_user_has_prepared_is_refused_before_anything_is_written() {
     holdfast_only!();
