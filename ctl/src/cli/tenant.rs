@@ -149,8 +149,8 @@ pub(crate) enum TenantCommand {
     /// Show what one tenant or all tenants use, on all members.
     ///
     /// Rates are those of the last second. The quota is the one in effect, and the last backup is
-    /// that of --backup-url. A dash is a value that no member reports. -w json adds the totals since
-    /// the members' starts. Within a tenant, give no name.
+    /// that of --backup-url. A dash is a value that no member reports. -w table shows more, and
+    /// -w json adds the totals since the members' starts. Within a tenant, give no name.
     ///
     /// If a member does not respond, or none has a sound copy of a tenant, it prints the rest and
     /// fails.
@@ -276,7 +276,7 @@ pub(crate) struct TopArgs {
     /// Maximum rows in each table.
     #[arg(long, default_value_t = 15)]
     pub(crate) rows: i64,
-    /// One of units, requests, memory, watches or leases.
+    /// One of units (the work of requests), requests, memory, watches or leases.
     #[arg(long, default_value = "units")]
     pub(crate) sort: String,
 }

@@ -29,7 +29,7 @@ use crate::{
 
 const NO_CREDENTIALS_HINT: &str = "\
 No credentials were written. Its clients need certificates of the platform's CA
-that name the tenant: see docs/operations/tenant-cas.md. To get a directory with
+that name the tenant: see docs/operations/certificates.md. To get a directory with
 credentials instead, delete it with --grace 0s, and create it with --out DIR.
 ";
 

@@ -99,7 +99,8 @@ pub(super) fn print(
             certificate.key_file
         ),
         CommandOutput::MemberChange(change) => writeln!(out, "{}", change.message),
-        CommandOutput::Limits(_) | CommandOutput::TokenKeys(_) | CommandOutput::TenantUsage(_) => {
+        CommandOutput::TenantUsage(tenants) => tenant::print_usage(tenants, out),
+        CommandOutput::Limits(_) | CommandOutput::TokenKeys(_) => {
             let (header, rows) = rows::of(command_output).unwrap_or_default();
             table::print_plain(header, &rows, out)
         }

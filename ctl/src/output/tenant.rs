@@ -36,6 +36,18 @@ pub(super) const CLUSTER_USAGE_COLUMNS: &[&str] = &[
     "last backup",
 ];
 
+/// The columns of `tenant usage` in the format `simple`. Request units would need an explanation:
+/// one `access apply`, as in `tenant create --out`, costs as much as 600 small puts.
+const SIMPLE_USAGE_COLUMNS: &[&str] = &[
+    "name",
+    "keys",
+    "size",
+    "quota",
+    "connections",
+    "requests/s",
+    "last backup",
+];
+
 const USAGE_COLUMNS: &[&str] = &[
     "name",
     "keys",
@@ -48,7 +60,6 @@ const USAGE_COLUMNS: &[&str] = &[
     "requests",
     "received",
     "sent",
-    "units",
 ];
 
 /// The mode, the alarms, the conditions and the phase of a move, or `deleted` or `moved`.
@@ -197,7 +208,6 @@ fn usage_row(tenant: &Tenant) -> Vec<String> {
         usage.requests.to_string(),
         size(usage.received_bytes),
         size(usage.sent_bytes),
-        usage.units.to_string(),
     ]
 }
 
@@ -206,6 +216,17 @@ pub(super) fn print_states(tenants: &[Tenant], out: &mut Vec<u8>) -> io::Result<
     let cells = |tenant: &Tenant| vec![tenant.name.clone(), state(tenant).into_owned()];
     let (columns, rows) = with_owners(&["name", "state", "owner"], tenants, cells);
     table::print_plain(columns, &rows, out)
+}
+
+/// Prints the usage of tenants in the format `simple`.
+pub(super) fn print_usage(tenants: &[Tenant], out: &mut Vec<u8>) -> io::Result<()> {
+    let row = |tenant| {
+        let cells = CLUSTER_USAGE_COLUMNS.iter().zip(cluster_usage_row(tenant));
+        let shown = cells.filter(|(column, _)| SIMPLE_USAGE_COLUMNS.contains(column));
+        shown.map(|(_, cell)| cell).collect()
+    };
+    let rows = Vec::from_iter(tenants.iter().map(row));
+    table::print_plain(SIMPLE_USAGE_COLUMNS, &rows, out)
 }
 
 /// Prints one tenant in the format `simple`: a line for each column of both tables, and its

@@ -4,6 +4,9 @@ use holdfast_proto::admin::{AccountUsage, TopResponse};
 
 use super::{Format, go_json, table};
 
+/// The columns that only `-w table` shows, because they need an explanation.
+const EXPERT_COLUMNS: [&str; 3] = ["weight", "units/s", "streams"];
+
 /// One line of JSON, or two tables.
 pub(crate) fn render(format: Format, top: &TopResponse) -> Vec<u8> {
     let mut out = Vec::new();
@@ -17,12 +20,13 @@ pub(crate) fn render(format: Format, top: &TopResponse) -> Vec<u8> {
         return out;
     }
     out.extend(format!("member {:x}\n", top.member_id).bytes());
-    let columns = values(&AccountUsage::default()).map(|(column, ..)| column);
+    let mut columns = Vec::from(values(&AccountUsage::default()).map(|(column, ..)| column));
+    columns.retain(|column| format == Format::Table || !EXPERT_COLUMNS.contains(column));
     for (first, list) in [
         (&["tenant"][..], &top.tenants),
         (&["tenant", "account"], &top.accounts),
     ] {
-        let rows: Vec<_> = list.iter().map(row).collect();
+        let rows: Vec<_> = list.iter().map(|usage| row(usage, &columns)).collect();
         // Writing to a vector cannot fail.
         let _ = table::print(&[first, &columns].concat(), &rows, &mut out);
     }
@@ -51,7 +55,7 @@ fn values(usage: &AccountUsage) -> [(&'static str, &'static str, u64); 8] {
     ]
 }
 
-fn row(usage: &AccountUsage) -> Vec<String> {
+fn row(usage: &AccountUsage, columns: &[&str]) -> Vec<String> {
     let mut row = vec![usage.tenant.escape_debug().to_string()];
     if !usage.class.is_empty() {
         // Tenants choose the names of their users, which must not control the terminal.
@@ -61,7 +65,9 @@ fn row(usage: &AccountUsage) -> Vec<String> {
                 .to_string(),
         );
     }
-    row.extend(values(usage).map(|(column, _, value)| match column {
+    let values = values(usage).into_iter();
+    let shown = values.filter(|(column, ..)| columns.contains(column));
+    row.extend(shown.map(|(column, _, value)| match column {
         "memory" => holdfast_client::status::format::bytes(value as f64),
         _ => value.to_string(),
     }));
@@ -77,4 +83,26 @@ fn json(usage: &AccountUsage, out: &mut Vec<u8>) {
             o.number(name, value);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_units_are_shown_only_with_the_formats_table_and_json() {
+        let top = TopResponse {
+            tenants: vec![AccountUsage {
+                requests_per_second: 345,
+                units_per_second: 12_052,
+                ..AccountUsage::default()
+            }],
+            ..TopResponse::default()
+        };
+        for format in [Format::Simple, Format::Table, Format::Json] {
+            let text = String::from_utf8(render(format, &top)).unwrap();
+            assert!(text.contains("345"), "{text}");
+            assert_eq!(text.contains("12052"), format != Format::Simple, "{text}");
+        }
+    }
 }

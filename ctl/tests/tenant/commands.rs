@@ -10,7 +10,7 @@ use super::{
 const CREATED_WITHOUT_FILES: &str = "\
 Tenant a created
 No credentials were written. Its clients need certificates of the platform's CA
-that name the tenant: see docs/operations/tenant-cas.md. To get a directory with
+that name the tenant: see docs/operations/certificates.md. To get a directory with
 credentials instead, delete it with --grace 0s, and create it with --out DIR.
 ";
 
@@ -143,8 +143,8 @@ fn lists_are_read_page_by_page() {
 
     let output = run(&[&flags[..], &["usage", "b"]].concat());
     let table = "\
-NAME  KEYS  SIZE  QUOTA  REVISION  LEASES  WATCH STREAMS  USERS  CONNECTIONS  REQUESTS/S  UNITS/S  LAST BACKUP
-b     0     0 B   -      0         0       0              0      0            -           -        -
+NAME  KEYS  SIZE  QUOTA  CONNECTIONS  REQUESTS/S  LAST BACKUP
+b     0     0 B   -      0            -           -
 ";
     check(&output, 0, table, "");
     assert_eq!(server.requests().last(), Some(&page("b", "")));

@@ -33,7 +33,7 @@ async fn root_can_use_every_page() {
         browser.sees(match is_holdfast {
             true => &[
                 "Holdfast 0.",
-                "Units/s",
+                "Throttled/s",
                 "No continuous backup",
                 "no audit files",
             ],

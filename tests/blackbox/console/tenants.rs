@@ -44,7 +44,8 @@ async fn a_monitor_searches_sorts_and_opens_thousands_of_tenants_or_only_its_own
     let console = monitor(&cluster, Tenant::Default).await;
     browser.open(&console.link);
     browser.click("Overview");
-    browser.sees(&["Units/s"]);
+    browser.sees(&["Throttled/s"]);
+    browser.does_not_see("Units/s");
     browser.click("Tenants");
     browser.sees(&["mona in tenant default", "Tenants found: 2,003."]);
     assert_eq!(browser.evaluate(ROWS), "100 from a0000");
@@ -120,5 +121,6 @@ async fn usage_covers_the_clients_of_other_members_and_names_a_member_that_is_do
             text.contains("Requests/s") && text.contains(" of 1 GiB"),
             "{text}"
         );
+        assert!(!text.to_lowercase().contains("units"), "{text}");
     }
 }

@@ -305,12 +305,13 @@ fn busiest(sample: &Sample, rights: Option<&Rights>, kind: &str) -> Markup {
             *sum = sum.saturating_add(rate);
         }
     }
+    // The request units only order the rows. Their number would tell a reader nothing.
     let mut sums = Vec::from_iter(sums);
     sums.sort_by_key(|(_, rates)| std::cmp::Reverse(*rates));
     let rows = html! {
         @for (name, rates) in sums.iter().take(BUSIEST_ROWS) {
             tr {
-                th scope="row" { (name) } @for rate in rates {
+                th scope="row" { (name) } @for rate in &rates[1..] {
                     td.number { (format::number(*rate)) }
                 }
             }
@@ -318,11 +319,7 @@ fn busiest(sample: &Sample, rights: Option<&Rights>, kind: &str) -> Markup {
     };
     match sums.is_empty() {
         true => note("No client is connected."),
-        false => table(
-            kind,
-            &[kind, "#Units/s", "#Requests/s", "#Throttled/s"],
-            &rows,
-        ),
+        false => table(kind, &[kind, "#Requests/s", "#Throttled/s"], &rows),
     }
 }
 

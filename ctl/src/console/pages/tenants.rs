@@ -390,10 +390,8 @@ fn details(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
                 dt { "Watch streams" } dd { (format::number(usage.watch_streams)) }
                 @if let Some(cluster) = &tenant.cluster_usage {
                     dt { "Requests/s" } dd { (format::number(cluster.requests_per_second)) }
-                    dt { "Units/s" } dd { (format::number(cluster.units_per_second)) }
                 }
                 dt { "Requests" } dd { (format::number(usage.requests)) }
-                dt { "Request units" } dd { (format::number(usage.units)) }
                 dt { "Received" } dd { (format::bytes(usage.received_bytes as f64)) }
                 dt { "Sent" } dd { (format::bytes(usage.sent_bytes as f64)) }
             }
