@@ -5,8 +5,9 @@
 
 mod nextest;
 mod packages;
+mod previous_release;
 mod process;
-mod releases;
+mod release;
 mod suites;
 mod tools;
 
@@ -33,7 +34,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   list               list the long suites with their parts
   suite NAME... [--only TEXT]
                      run long suites, or `all`; with --only, just the parts whose line in
-                     `list` contains TEXT";
+                     `list` contains TEXT
+  release [--only TEXT]
+                     build the packages of this commit, and run the checks of a release";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -59,8 +62,14 @@ fn main() -> ExitCode {
             SUITES.iter().for_each(print_suite);
             Ok(())
         }
-        ["suite", names @ .., "--only", text] if !names.is_empty() => run_suites(names, text),
-        ["suite", names @ ..] if !names.is_empty() => run_suites(names, ""),
+        ["suite", names @ .., "--only", text] if !names.is_empty() => {
+            named_suites(names).and_then(|suites| run_suites(&suites, text))
+        }
+        ["suite", names @ ..] if !names.is_empty() => {
+            named_suites(names).and_then(|suites| run_suites(&suites, ""))
+        }
+        ["release", "--only", text] => run_suites(&[&release::RELEASE], text),
+        ["release"] => run_suites(&[&release::RELEASE], ""),
         _ => Err(USAGE.into()),
     };
     if let Err(error) = result {
@@ -139,17 +148,21 @@ fn print_suite(suite: &Suite) {
     }
 }
 
-/// Runs those parts of the named suites that contain `text`, also after one has failed.
-fn run_suites(names: &[&str], text: &str) -> Result {
+fn named_suites(names: &[&str]) -> Result<Vec<&'static Suite>> {
     let is_named = |suite: &Suite, name: &str| name == "all" || name == suite.name;
     for name in names {
         if !SUITES.iter().any(|suite| is_named(suite, name)) {
             return Err(format!("no suite is named {name}: see `cargo xtask list`").into());
         }
     }
-    let (mut summary, mut failed) = (String::new(), String::new());
     let is_selected = |suite: &&Suite| names.iter().any(|name| is_named(suite, name));
-    for suite in SUITES.iter().filter(is_selected) {
+    Ok(SUITES.iter().filter(is_selected).collect())
+}
+
+/// Runs those parts of the suites that contain `text`, also after one has failed.
+fn run_suites(suites: &[&Suite], text: &str) -> Result {
+    let (mut summary, mut failed) = (String::new(), String::new());
+    for suite in suites {
         for part in suite
             .parts
             .iter()
@@ -182,20 +195,24 @@ fn run_part(suite: &Suite, part: &Part) -> Result {
         Part::Ignored(tests) => nextest::ignored(tests)?,
         Part::FullSize(tests) => nextest::repeated(tests)?,
         Part::Upgrade(tests) => nextest::of_all_tiers(tests)?,
-        Part::Script(line) | Part::UpgradeScript(line) => {
-            let ctl = server.with_file_name("holdfastctl");
-            let mut script = command(line);
-            script.env("HOLDFAST", &server).env("HOLDFASTCTL", ctl);
-            script
-        }
+        Part::Script(line) | Part::UpgradeScript(line) => command(line),
+        Part::Packages => return release::build_packages(),
+        Part::WithPackages(line) => release::with_packages(line)?,
     };
-    if matches!(part, Part::Upgrade(_) | Part::UpgradeScript(_)) {
-        tests.envs([releases::variable()?]);
+    if let Part::Script(_) | Part::UpgradeScript(_) | Part::WithPackages(_) = part {
+        let ctl = server.with_file_name("holdfastctl");
+        tests.env("HOLDFAST", &server).env("HOLDFASTCTL", ctl);
+    }
+    if let Part::Upgrade(_) | Part::UpgradeScript(_) | Part::WithPackages(_) = part {
+        tests.envs([previous_release::variable()?]);
     }
     if matches!(part, Part::FullSize(_)) {
         tests.env("HOLDFAST_FULL", "1");
     }
-    run(tests.env("HOLDFAST_BIN", server))
+    if !matches!(part, Part::WithPackages(_)) {
+        tests.env("HOLDFAST_BIN", server);
+    }
+    run(&mut tests)
 }
 
 /// The server under test: `HOLDFAST_BIN`, else a current build. Tests get it in that variable, so

@@ -84,7 +84,7 @@ fn tiers_1_and_2() -> String {
     let parts = SUITES.iter().flat_map(|suite| suite.parts);
     let tier_3 = parts.filter_map(|part| match *part {
         Part::Ignored(tests) | Part::Upgrade(tests) => Some(tests),
-        Part::FullSize(_) | Part::Script(_) | Part::UpgradeScript(_) => None,
+        _ => None,
     });
     let others: Vec<_> = tier_3
         .chain(MANUAL_TESTS.iter().copied())

@@ -4,7 +4,7 @@ use crate::tools::{
     BBOLT, CHROMIUM, DEBIAN_ROOT, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM,
     PACKAGING, PATRONI, PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool, VAULT,
 };
-use Part::{FullSize, Ignored, Script, Upgrade, UpgradeScript};
+use Part::{FullSize, Ignored, Packages, Script, Upgrade, UpgradeScript, WithPackages};
 use std::fmt::{self, Display, Formatter};
 
 pub(crate) struct Suite {
@@ -26,6 +26,10 @@ pub(crate) enum Part {
     Script(&'static str),
     /// Runs a command as `Script` does, with the programs of the previous release, too.
     UpgradeScript(&'static str),
+    /// Builds the packages of this commit.
+    Packages,
+    /// Runs a command as `UpgradeScript` does, but with those packages.
+    WithPackages(&'static str),
 }
 
 impl Display for Part {
@@ -34,7 +38,8 @@ impl Display for Part {
             Ignored(tests) | Upgrade(tests) | FullSize(tests) => {
                 write!(f, "{} {}", tests.package, tests.prefixes)
             }
-            Script(line) | UpgradeScript(line) => f.write_str(line),
+            Script(line) | UpgradeScript(line) | WithPackages(line) => f.write_str(line),
+            Packages => f.write_str("deploy/package"),
         }
     }
 }
@@ -50,11 +55,11 @@ const fn tests(package: &'static str, prefixes: &'static str) -> Tests {
     Tests { package, prefixes }
 }
 
-const fn blackbox(prefixes: &'static str) -> Tests {
+pub(crate) const fn blackbox(prefixes: &'static str) -> Tests {
     tests("holdfast-tests", prefixes)
 }
 
-/// Ignored tests that only print times or write fixtures. No tier runs them.
+/// Ignored tests that only print times, or write fixtures or pictures. No tier runs them.
 pub(crate) const MANUAL_TESTS: &[Tests] = &[
     tests("holdfast-peer", "tests::cost::"),
     tests("holdfast-storage", "index_scale::measure_one_million_keys"),
@@ -63,6 +68,7 @@ pub(crate) const MANUAL_TESTS: &[Tests] = &[
     tests("holdfast-state", "install::measure_"),
     blackbox("tenants::leases::how_long_"),
     blackbox("fixtures::generate::"),
+    blackbox("console::picture::"),
 ];
 
 pub(crate) const SUITES: &[Suite] = &[
