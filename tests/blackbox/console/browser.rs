@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_harness::{PATIENCE, require_program};
 use serde_json::{Value, json};
 use std::{
-    env, fs,
+    fs,
     io::{BufRead, BufReader, Write},
     os::unix::process::CommandExt,
     path::Path,
@@ -276,24 +276,16 @@ impl Browser {
         }
     }
 
-    /// With `UPDATE_SCREENSHOTS=1`, writes `docs/images/console-NAME.png`.
-    pub(crate) fn screenshot(&mut self, name: &str, scheme: &str) {
-        if !wants_screenshots() {
-            return;
-        }
-        let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+    /// Writes the whole page in its light scheme to a PNG file.
+    pub(crate) fn screenshot(&mut self, file: &Path) {
+        let features = json!({"features": [{"name": "prefers-color-scheme", "value": "light"}]});
         self.call("Emulation.setEmulatedMedia", features);
         let height = self.evaluate("Math.ceil(document.body.getBoundingClientRect().height)");
         self.resize(WIDTH, height.as_u64().unwrap());
         let picture = self.call("Page.captureScreenshot", json!({"format": "png"}));
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images");
         let picture = STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
-        fs::write(folder.join(format!("console-{name}.png")), picture).unwrap();
+        fs::write(file, picture).unwrap();
     }
-}
-
-pub(crate) fn wants_screenshots() -> bool {
-    env::var_os("UPDATE_SCREENSHOTS").is_some()
 }
 
 impl Drop for Browser {

@@ -1,7 +1,5 @@
 //! `holdfastctl console` in a real Chromium, on Holdfast and on a real etcd
-//! (`docs/operations/console.md`).
-//!
-//! `UPDATE_SCREENSHOTS=1` writes the pictures of the documentation.
+//! (`docs/operations/monitoring.md`).
 
 mod access;
 mod attacks;
@@ -10,6 +8,7 @@ mod browser;
 mod editing;
 mod faults;
 mod pages;
+mod picture;
 mod size;
 mod tenants;
 mod tour;

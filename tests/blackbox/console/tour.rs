@@ -1,7 +1,7 @@
 //! What only Holdfast has, on three members with certificates: audit records, tenants, backups, the
-//! busiest users. This test makes the pictures of the documentation.
+//! busiest users.
 
-use super::{Browser, Console, TIMEOUTS, browser::wants_screenshots, put};
+use super::{Browser, Console, TIMEOUTS, put};
 use holdfast_harness::{
     Raw,
     cluster::{Cluster, ClusterOptions},
@@ -97,31 +97,18 @@ async fn a_cluster_with_certificates_shows_members_audit_records_and_tenants() {
         "It is ",
     ]);
     browser.sees(&["alice KV/Range /billing/secret"]);
-    if wants_screenshots() {
-        browser.wait_until("document.querySelector('polyline').points.length > 11");
-        browser.click("Overview");
-        browser.sees(&["Slowest in the last"]);
-    }
-    browser.screenshot("overview", "light");
     browser.click("Keys");
     browser.click("shop/");
-    browser.screenshot("keys", "dark");
     browser.click("config");
-    browser.screenshot("key", "light");
     browser.click("History");
-    browser.screenshot("history", "dark");
     browser.click("Who changed it?");
     browser.sees(&["alice wrote the current value", "root KV/Put /shop/config"]);
-    browser.screenshot("audit", "dark");
     browser.click("Access");
-    browser.screenshot("access", "light");
     browser.click("Tenants");
     browser.sees(&["acme active", "of 1 GiB", "leases: 5,000"]);
-    browser.screenshot("tenants", "dark");
     browser.click("Overview");
     cluster.kill(2);
     browser.sees(&["Member m2 does not answer", "Members that answer: 2 of 3"]);
-    browser.screenshot("warning", "dark");
     browser.click("Audit");
     browser.sees(&["Records of m2 are missing"]);
 
