@@ -115,7 +115,7 @@ pub struct Consent {
 }
 
 impl Consent {
-    /// The common name of the proofs. `docs/operations/tenant-cas.md` specifies it for other
+    /// The common name of the proofs. `docs/operations/certificates.md` specifies it for other
     /// programs.
     pub fn common_name(&self) -> String {
         let mut lines = vec![

@@ -1,4 +1,4 @@
-# Envoy in front of three members. It passes TLS through. See docs/operations/proxies.md.
+# Envoy in front of three members. It passes TLS through. See docs/operations/create-cluster.md.
 static_resources:
   listeners:
     - name: holdfast

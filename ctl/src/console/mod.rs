@@ -1,5 +1,5 @@
 //! The web console of `holdfastctl console`: an HTTP server on the loopback interface that renders
-//! pages from the responses of an etcd v3 cluster. `docs/operations/console.md` describes the
+//! pages from the responses of an etcd v3 cluster. `docs/operations/monitoring.md` describes the
 //! pages.
 //!
 //! # Invariants

@@ -1,5 +1,5 @@
 //! `restore site`: sends the tenants of a lost cluster to the fleet port of one that runs
-//! (`docs/operations/lost-site.md`).
+//! (`docs/operations/restore.md`).
 //!
 //! A backup cannot prove that no move, CA or revocation came after it. So only the newest state of
 //! an archive serves at once. All other tenants arrive suspended, and a person resumes them.

@@ -213,7 +213,7 @@ impl StepExecutor<'_> {
             parts.push(advice.to_owned());
         } else if reason == KEEPING_VOLUME {
             let advice = "no member is known to have a good copy of all tenants, so the data claim \
-                          of the member to replace stays: see docs/operations/damaged-tenant.md";
+                          of the member to replace stays: see docs/operations/recovery.md";
             parts.push(advice.to_owned());
         } else if reason == CLAIM_DELETED {
             let advice = "a deleted claim vanishes with its pod: see \"Deleted objects\" in \

@@ -1,5 +1,5 @@
 //! Request units: the cost of requests, for limits and billing. A unit is about a microsecond of
-//! CPU time, but it depends only on the request and the data (docs/operations/tenant-limits.md,
+//! CPU time, but it depends only on the request and the data (docs/operations/tenants.md,
 //! "Request units").
 
 /// Units of every call.

@@ -1,5 +1,4 @@
 //! Which CAs a tenant may register, and which tenant a verified certificate belongs to.
-//! `docs/operations/tenant-cas.md` gives the rules with their reasons.
 //!
 //! The holder of a tenant's client CA can issue a certificate for the tenant's root. So a platform
 //! administrator may only make the first registration, or renew the same CAs after all have

@@ -1,4 +1,4 @@
-//! Keeps a tenant's CA from becoming the platform's (docs/operations/tenant-cas.md).
+//! Keeps a tenant's CA from becoming the platform's (docs/operations/certificates.md).
 //!
 //! A CA in `--trusted-ca-file` has no rights of the platform while a tenant has registered it. But
 //! the tenant can end that registration, and would then be the platform's root. A member with such

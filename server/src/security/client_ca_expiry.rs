@@ -53,7 +53,7 @@ pub(crate) fn warn(node: &Node) {
         tracing::warn!(
             tenant = expiry.label(),
             not_after = %utc(UNIX_EPOCH + Duration::from_secs(expiry.not_after)),
-            "a client CA of a tenant expires soon or has expired: renew or remove it, see docs/operations/tenant-cas.md"
+            "a client CA of a tenant expires soon or has expired: renew or remove it, see docs/operations/certificates.md"
         );
     }
 }

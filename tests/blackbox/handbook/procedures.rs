@@ -22,17 +22,15 @@ use std::{
 };
 
 /// The pages run in this order, on the cluster that the first one founds.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 8] = [
     "docs/operations/create-cluster.md",
     "docs/operations/users.md",
-    "docs/operations/restart.md",
     "docs/operations/members.md",
     "docs/operations/certificates.md",
     "docs/operations/disk-space.md",
     "docs/operations/recovery.md",
     "docs/operations/restore.md",
     "docs/operations/backup.md",
-    "docs/operations/root-access.md",
 ];
 /// Directives that assign blocks to this test. The test `handbook` runs the other blocks.
 const BLOCK_DIRECTIVE: &str = "<!-- test: run by tests/blackbox/handbook/procedures.rs -->";

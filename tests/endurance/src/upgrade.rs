@@ -1,5 +1,5 @@
 //! The upgrade, the way back, the second upgrade and the finalization, as in
-//! `docs/operations/restart.md`. Faults and operations continue meanwhile.
+//! `docs/operations/members.md`. Faults and operations continue meanwhile.
 
 use crate::{
     journal::Class,

@@ -1,5 +1,5 @@
-//! Snapshots, and the two uses of the continuous backup: rollbacks (`docs/operations/restore.md`)
-//! and restores into the other cluster (`docs/operations/lost-site.md`).
+//! Snapshots, and the two uses of the continuous backup: rollbacks, and restores into the other
+//! cluster (`docs/operations/restore.md`).
 
 use super::subject::{Claim, Subject, create_directory, items, text};
 use crate::{

@@ -1,5 +1,5 @@
-//! Operations that end a credential: `docs/reference/access-file.md`,
-//! `docs/operations/leaked-certificate.md` and `docs/operations/tenant-cas.md`.
+//! Operations that end a credential: `docs/reference/access-file.md` and
+//! `docs/operations/certificates.md`.
 
 use super::{
     revoked::{Credential, PREFIX, check_revocation},
