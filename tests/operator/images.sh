@@ -49,7 +49,7 @@ load_images() {
         on_all_nodes ctr images import "$image"
         name=docker.io/library/$(tar -xOf "$image" manifest.json | jq -r '.[0].RepoTags[0]')
     fi
-    on_all_nodes ctr images tag --force "$name" registry.example/holdfast:0.{2,3}.0
+    on_all_nodes ctr images tag --force "$name" registry.example/holdfast:0.{3,4}.0
 
     install -D -t root/usr/local/bin "$(command -v busybox)"
     import_image registry.example/pause:1 '{"Cmd": ["/usr/local/bin/busybox", "sleep", "9999999"]}'

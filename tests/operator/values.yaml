@@ -1,5 +1,5 @@
 # The two clusters of the scenarios.
-image: {repository: registry.example/holdfast, tag: 0.2.0}
+image: {repository: registry.example/holdfast, tag: 0.3.0}
 clusters:
   main:
     labels: {name: main}

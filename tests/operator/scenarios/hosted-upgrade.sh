@@ -9,7 +9,7 @@ start_checker hosted -api "$api"
 use_release current
 apply_crds
 configure
-await_image 0.2.0
+await_image 0.3.0
 eventually prints 'can still be undone' on main-0 upgrade status
 eventually all_types_work
 new_tenant meanwhile

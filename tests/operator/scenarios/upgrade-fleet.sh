@@ -17,7 +17,7 @@ k delete pod "$spared-0"
 within 300 is_healthy "$spared"
 members_with 1 "$bad"
 
-good=registry.example/holdfast:0.3.0
+good=registry.example/holdfast:0.4.0
 images "$good"
 within 600 members_with 6 "$good"
 wait_for_clusters

@@ -26,7 +26,7 @@ check_tenants() {
 use_release current
 apply_crds
 configure
-await_image 0.2.0
+await_image 0.3.0
 check_tenants
 diff <(echo "$resources_before") <(resources)
 

@@ -8,11 +8,11 @@ last=$(leader main)
 
 start_checker hosted
 lag_services
-configure --set clusters.main.image=registry.example/holdfast:0.3.0,clusters.main.settings.max-connection-age=15s
+configure --set clusters.main.image=registry.example/holdfast:0.4.0,clusters.main.settings.max-connection-age=15s
 wait_for_clusters
 rm lag
 finish_checker upgrade
-field 'all(.items[].spec.containers[0].image; endswith(":0.3.0"))' pod main-{0,1,2}
+field 'all(.items[].spec.containers[0].image; endswith(":0.4.0"))' pod main-{0,1,2}
 prints "$last" field '.items | max_by(.metadata.creationTimestamp).metadata.name' pod main-{0,1,2}
 # A stale address pauses writes for 20 to 30 s. One request that times out takes 5 s.
 ((pause_ms < 10000))
