@@ -90,9 +90,9 @@ fn summary(sample: &Sample, own: &[Certificate], warnings: &[Warning]) -> Vec<St
     if sample.platform().is_some() {
         let is_unknown = sample.of_leader().is_none() || health::is_backup_pending(sample);
         lines.push(match health::backup_age_seconds(sample) {
-            Some(age) => format!("Oldest backup: {} ago", format::seconds(age)),
-            None if is_unknown => "Oldest backup: unknown".to_owned(),
-            None => "Oldest backup: no continuous backup runs (--backup-url)".to_owned(),
+            Some(age) => format!("Backup lag: at most {}", format::seconds(age)),
+            None if is_unknown => "Backup lag: unknown".to_owned(),
+            None => "Backup lag: no continuous backup runs (--backup-url)".to_owned(),
         });
         lines.extend(match health::backup_verified_age_seconds(sample) {
             Some(age) => Some(format!("Backup verified: {} ago", format::seconds(age))),

@@ -353,7 +353,7 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     };
     let output = eventually(PATIENCE, "the status has the error", has_error).await;
     assert!(
-        output.contains("Critical") && output.contains("Oldest backup: unknown"),
+        output.contains("Critical") && output.contains("Backup lag: unknown"),
         "{output}"
     );
     assert!(metric("holdfast_backup_failures_total").await > 0.0);
