@@ -143,7 +143,8 @@ pub(crate) enum Command {
     /// profile strict. Member i (from 0) listens on 127.0.0.1, on port `base+10*i` for clients and
     /// `base+10*i+1` for peers. Once the cluster is ready, prints the variables for etcdctl and
     /// holdfastctl. They are also in root.env. The scripts start-m1, start-m2 and so on run one
-    /// member, such as one that you have killed, and take further flags.
+    /// member, such as one that you have killed, and take further flags. A restore needs that
+    /// member's m1.env as --env-file. Members inherit variables such as HOLDFAST_BACKUP_URL.
     ///
     /// Ctrl-C (SIGINT), SIGTERM or SIGHUP stops all members; a second signal kills them. Run the
     /// command with the same directory to start the same cluster again. Fails if a member exits

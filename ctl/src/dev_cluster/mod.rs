@@ -396,6 +396,11 @@ impl ClusterDirectory {
                 script + " \"$@\"\n",
                 0o700,
             )?;
+            write(
+                &format!("{}.env", member.name),
+                plan::env_file(flags),
+                0o600,
+            )?;
         }
         let urls = Vec::from_iter(self.members.iter().map(Member::client_url));
         let mut variables = "unset ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE\n".to_owned();

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Exit, Failure};
+use crate::{Exit, Failure, shell};
 
 /// etcd recommends at most 7 members too, because each write waits for a majority.
 pub(super) const MAX_MEMBERS: u8 = 7;
@@ -179,6 +179,21 @@ pub(super) fn flags(
         flag
     });
     texts.into_iter().chain(paths).collect()
+}
+
+/// The result of [`flags`] as a file for `--env-file`, which a restore of the member needs.
+pub(super) fn env_file(flags: &[OsString]) -> String {
+    let line = |flag: &OsString| {
+        let flag = flag.to_string_lossy();
+        let (name, value) = flag.strip_prefix("--")?.split_once('=')?;
+        let prefix = match name {
+            "profile" | "backup-key-file" | "encryption-key" => "HOLDFAST",
+            _ => "ETCD",
+        };
+        let name = name.to_uppercase().replace('-', "_");
+        Some(format!("{prefix}_{name}={}\n", shell::word(value)))
+    };
+    flags.iter().filter_map(line).collect()
 }
 
 #[cfg(test)]
