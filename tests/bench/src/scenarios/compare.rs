@@ -41,6 +41,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             .value_bytes(4 << 10),
     },
     Scenario {
+        name: "put-500k",
+        about: "puts of 500 KiB, 10 in flight",
+        workload: Workload::new(Put, InFlight(10))
+            .keys(1_000)
+            .value_bytes(500 << 10),
+    },
+    Scenario {
         name: "get",
         about: "linearizable gets among 100,000 keys, 100 in flight",
         workload: Workload::new(Get, InFlight(100)).stored_keys(100_000),
