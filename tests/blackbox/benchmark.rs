@@ -106,6 +106,23 @@ fn one_large_and_several_small_control_planes_get_no_errors() {
     }
 }
 
+#[test]
+#[ignore = "needs etcd"]
+fn the_timeline_has_a_line_for_each_server() {
+    holdfast_only!();
+    let chart = tempfile::NamedTempFile::new().unwrap();
+    check(
+        bench()
+            .args(["timeline", "--nodes=100", "--compaction-interval=1"])
+            .args(["--members=1", "--warmup=0", "--seconds=2", "--etcd"])
+            .arg(reference_etcd())
+            .arg("--output")
+            .arg(chart.path()),
+    );
+    let svg = std::fs::read_to_string(chart.path()).unwrap();
+    assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
+}
+
 /// Runs a short load, and returns its exit status and its report.
 fn load(scenario: &str, endpoints: &str, flags: &[String]) -> (Option<i32>, Value) {
     let output = bench()

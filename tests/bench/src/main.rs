@@ -8,6 +8,7 @@
 )]
 
 mod arguments;
+mod chart;
 mod client;
 mod disk;
 mod hostile;
@@ -18,7 +19,9 @@ mod scenarios;
 mod servers;
 
 use clap::Parser;
-use scenarios::{compare, density, endpoints, faults, latency, neighbours, nodes, platform};
+use scenarios::{
+    compare, density, endpoints, faults, latency, neighbours, nodes, platform, timeline,
+};
 use std::process::ExitCode;
 
 /// The client's CPU cost affects the results. The system allocator would add a tenth to it.
@@ -44,6 +47,8 @@ enum Command {
     Platform(platform::Arguments),
     /// Find the most nodes of one Kubernetes cluster that keep a p99 of 100 ms
     Nodes(nodes::Arguments),
+    /// Draw the latency of one large Kubernetes control plane over time, as an SVG file
+    Timeline(timeline::Arguments),
     /// Measure the memory and CPU time for each of many small Kubernetes control planes
     Density(density::Arguments),
     /// Measure what a well-behaved client B and root notice while a client A attacks the server
@@ -61,6 +66,7 @@ fn main() -> ExitCode {
         Command::Faults(arguments) => faults::run(&arguments),
         Command::Platform(arguments) => platform::run(&arguments),
         Command::Nodes(arguments) => nodes::run(&arguments),
+        Command::Timeline(arguments) => timeline::run(&arguments),
         Command::Density(arguments) => density::run(&arguments),
         Command::Hostile(arguments) => hostile::run(&arguments),
         Command::Load(arguments) => endpoints::run(&arguments),
@@ -90,6 +96,7 @@ mod tests {
             "faults deaf slow-syncs --on=leader",
             "platform",
             "nodes --steps=1",
+            "timeline --output=chart.svg --sync-delay-ms=2",
             "density",
             "hostile weights",
             "load put",

@@ -124,6 +124,7 @@ impl Generator {
                 let time = started_at..Instant::now();
                 let mut record = self.record.borrow_mut();
                 record.count_put_bytes(self.job.workload.put_bytes(), time.end);
+                record.add_to_timeline(self.job.workload.operation, &time);
                 record.succeed(self.sender.class(), time);
             }
             Err(error) => {

@@ -1,11 +1,13 @@
 //! The latencies and errors that a client has observed.
 
+use super::workload::Operation;
 use anyhow::{Error, Result};
 use hdrhistogram::Histogram;
 use std::{
+    collections::BTreeMap,
     ops::Range,
     sync::{Arc, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// Longer latencies are recorded as this one, an hour.
@@ -34,6 +36,10 @@ pub(crate) struct Record {
     period: Period,
     latencies_micros: [Histogram<u64>; Class::COUNT],
     completed: [u64; Class::COUNT],
+    /// For each second of the period, the latency of the slowest request that began in it.
+    pub(crate) slowest_by_second: BTreeMap<u64, Duration>,
+    /// When each compaction began, from the start of the period.
+    pub(crate) compactions: Vec<Duration>,
     /// The bytes of the values that were put in the period.
     pub(crate) put_bytes: u64,
     /// Includes the errors outside of the period.
@@ -48,6 +54,8 @@ impl Record {
             period,
             latencies_micros: std::array::from_fn(|_| empty.clone()),
             completed: [0; Class::COUNT],
+            slowest_by_second: BTreeMap::new(),
+            compactions: Vec::new(),
             put_bytes: 0,
             errors: 0,
             first_error: None,
@@ -64,6 +72,24 @@ impl Record {
             let micros = (time.end - time.start).as_micros() as u64;
             self.latencies_micros[class as usize].saturating_record(micros);
         }
+    }
+
+    /// Notes when a request began. No user waits for a compaction, so its latency is left out.
+    pub(super) fn add_to_timeline(&mut self, operation: Operation, time: &Range<Instant>) {
+        let Some(period) = self.period.get().filter(|it| it.contains(&time.start)) else {
+            return;
+        };
+        let offset = time.start - period.start;
+        if operation == Operation::Compact {
+            self.compactions.push(offset);
+        } else {
+            self.keep_slowest(offset.as_secs(), time.end - time.start);
+        }
+    }
+
+    fn keep_slowest(&mut self, second: u64, latency: Duration) {
+        let slowest = self.slowest_by_second.entry(second).or_default();
+        *slowest = latency.max(*slowest);
     }
 
     pub(super) fn count_put_bytes(&mut self, bytes: usize, time: Instant) {
@@ -87,6 +113,10 @@ impl Record {
             self.latencies_micros[class] += &other.latencies_micros[class];
             self.completed[class] += other.completed[class];
         }
+        for (second, latency) in &other.slowest_by_second {
+            self.keep_slowest(*second, *latency);
+        }
+        self.compactions.extend(&other.compactions);
         self.put_bytes += other.put_bytes;
         self.errors += other.errors;
         self.first_error = self.first_error.take().or(other.first_error.clone());
@@ -118,7 +148,6 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn the_warm_up_is_ignored_and_a_stall_at_the_end_is_not() {
@@ -131,5 +160,19 @@ mod tests {
         assert_eq!(record.rate(Class::REQUESTS), 0.5);
         assert!((4_000.0..4_010.0).contains(&record.latency_ms(Class::REQUESTS, 100.0)));
         assert!(record.latency_ms(&[Class::Event], 50.0).is_nan());
+    }
+
+    #[test]
+    fn the_timeline_has_the_slowest_request_of_each_second_and_the_compactions() {
+        let (origin, seconds) = (Instant::now(), Duration::from_secs);
+        let at = |offset| origin + seconds(offset);
+        let mut record = Record::new(Arc::new((at(10)..at(12)).into())).unwrap();
+        for time in [9..20, 10..13, 10..11, 11..12, 12..20] {
+            record.add_to_timeline(Operation::Get, &(at(time.start)..at(time.end)));
+        }
+        record.add_to_timeline(Operation::Compact, &(at(11)..at(19)));
+        let expected = [(0, seconds(3)), (1, seconds(1))];
+        assert_eq!(record.slowest_by_second, expected.into());
+        assert_eq!(record.compactions, [seconds(1)]);
     }
 }

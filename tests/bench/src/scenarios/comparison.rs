@@ -70,6 +70,11 @@ impl Comparison {
         })
     }
 
+    /// The Holdfast under test. All servers have its number of members and its delays.
+    pub(super) fn holdfast(&self) -> &Program {
+        &self.programs[0]
+    }
+
     /// Calls `measure` with each server and the number of each round, and prints the result. Every
     /// second round has the reverse order, so that no server always follows the same one.
     pub(super) fn run(

@@ -10,7 +10,7 @@ use crate::{
         Pace::InFlight,
         Timing, Watches, Workload, measure_while, store_all,
     },
-    servers::{Deployment, Program},
+    servers::{Deployment, Program, Tenant},
 };
 use anyhow::{Result, ensure};
 use std::{
@@ -66,6 +66,17 @@ pub(super) struct Served {
 impl Kubernetes {
     /// Measures `count` such clusters: as tenants of one Holdfast, or each with its own etcd.
     pub(super) fn measure(self, program: &Program, count: usize, timing: Timing) -> Result<Served> {
+        Ok(self.measure_while(program, count, timing, |_, _| ())?.0)
+    }
+
+    /// Like [`Self::measure`], and calls `action` with the first tenant when the period begins.
+    pub(super) fn measure_while<T>(
+        self,
+        program: &Program,
+        count: usize,
+        timing: Timing,
+        action: impl FnOnce(&Tenant, &Range<Instant>) -> T,
+    ) -> Result<(Served, T)> {
         let connections = count * self.api_servers * self.connections;
         let (clusters, flags) = if program.is_etcd {
             (count, Vec::new())
@@ -76,31 +87,42 @@ impl Kubernetes {
         let deployments: Vec<_> = (0..clusters)
             .map(|_| Deployment::start(&program, &flags))
             .collect::<Result<_>>()?;
-        let mut jobs = Vec::new();
+        let (mut tenants, mut jobs) = (Vec::new(), Vec::new());
         for (number, deployment) in deployments.iter().cycle().take(count).enumerate() {
-            jobs.extend(self.create(deployment, number)?);
+            let tenant = deployment.create_tenant(&format!("tenant-{number}"))?;
+            jobs.extend(self.jobs(deployment, &tenant, number)?);
+            tenants.push(tenant);
         }
         store_all(&jobs)?;
         wait_for_backup(&deployments[0])?;
         let due_rate: f64 = jobs.iter().filter_map(Job::rate).sum();
         let pids: Vec<_> = deployments.iter().flat_map(Deployment::pids).collect();
-        let backup_age = |period: Range<Instant>| {
+        let observe = |period: Range<Instant>| {
             eprintln!("the measured period begins");
+            let result = action(&tenants[0], &period);
             sleep(period.end.saturating_duration_since(Instant::now()));
-            deployments[0].backup_age_seconds()
+            (deployments[0].backup_age_seconds(), result)
         };
-        let (measurement, age) = measure_while(vec![jobs], &pids, timing, backup_age)?;
-        Ok(Served {
+        let (measurement, (age, result)) = measure_while(vec![jobs], &pids, timing, observe)?;
+        let served = Served {
             completed_percent: 100.0 * measurement.total.rate(Class::REQUESTS) / due_rate,
             backup_age_seconds: age.unwrap_or(f64::NAN),
             measurement,
-        })
+        };
+        Ok((served, result))
     }
 
-    /// Creates the tenant and its user, and returns its jobs.
-    fn create(self, deployment: &Deployment, number: usize) -> Result<Vec<Job>> {
-        let tenant = deployment.create_tenant(&format!("tenant-{number}"))?;
-        let mut dialers = deployment.add_user(&tenant, "registry", None)?.dialers;
+    pub(super) fn writes_per_second(self) -> f64 {
+        let each_node: f64 = NODE_WRITES
+            .iter()
+            .map(|(.., seconds)| seconds.recip())
+            .sum();
+        each_node * self.nodes as f64
+    }
+
+    /// Creates the tenant's user, and returns its jobs.
+    fn jobs(self, deployment: &Deployment, tenant: &Tenant, number: usize) -> Result<Vec<Job>> {
+        let mut dialers = deployment.add_user(tenant, "registry", None)?.dialers;
         // Each tenant and each job begins with another member, to spread the load.
         let first = number % dialers.len();
         dialers.rotate_left(first);

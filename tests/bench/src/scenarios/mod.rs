@@ -12,3 +12,4 @@ pub(crate) mod neighbours;
 pub(crate) mod nodes;
 pub(crate) mod platform;
 mod scenario;
+pub(crate) mod timeline;

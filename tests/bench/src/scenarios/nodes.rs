@@ -13,7 +13,7 @@ use crate::{
 use anyhow::{Context, Result};
 use std::time::Duration;
 
-const API_SERVERS: usize = 3;
+pub(super) const API_SERVERS: usize = 3;
 const P99_MAX_MS: f64 = 100.0;
 
 /// A client that falls behind its schedule would hide an overload from the latencies.

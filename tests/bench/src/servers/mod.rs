@@ -8,7 +8,7 @@ mod recovery;
 mod scratch;
 
 pub(crate) use delays::Delays;
-pub(crate) use deployment::{Deployment, Identity};
+pub(crate) use deployment::{Deployment, Identity, Tenant};
 pub(crate) use faults::{Fault, Role};
 pub(crate) use program::{Program, ServerArguments};
 pub(crate) use scratch::Scratch;

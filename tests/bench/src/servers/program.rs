@@ -34,9 +34,11 @@ pub(crate) struct ServerArguments {
 pub(crate) struct Program {
     /// Its name in tables.
     pub(crate) name: &'static str,
+    /// The line of `--version` that has its version.
+    pub(crate) version: String,
     pub(crate) is_etcd: bool,
     pub(crate) members: usize,
-    pub(super) is_unencrypted: bool,
+    pub(crate) is_unencrypted: bool,
     /// See [`Self::for_kubernetes`].
     pub(super) serves_kubernetes: bool,
     pub(super) path: PathBuf,
@@ -89,6 +91,7 @@ impl ServerArguments {
         let flags = self.server_flags.as_deref().unwrap_or_default();
         Ok(Program {
             name,
+            version: version.to_owned(),
             is_etcd: false,
             members: self.members,
             is_unencrypted,
