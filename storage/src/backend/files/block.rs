@@ -6,6 +6,7 @@ use crate::keyring::{CipherError, KeyOwner, Keyring};
 use crate::types::{Revision, TenantId};
 use bytes::{Buf, Bytes};
 use crc32c::crc32c_append;
+use lz4_flex::block::{compress_into, get_maximum_output_size};
 
 const PLAIN: u8 = 0;
 /// The payload is `length u32 LE | LZ4 block`.
@@ -48,6 +49,25 @@ impl BlockAddress {
     }
 }
 
+/// The payload of [`LZ4`], if it saves more than an eighth. The contents of `buffer` do not change.
+///
+/// The compressor writes behind the end of `buffer`. `lz4_flex::compress_prepend_size` would
+/// allocate zeroed memory instead. jemalloc zeroes a large allocation by returning its pages to the
+/// kernel, so each page of a large row would cause a page fault.
+fn compress(plain: &[u8], buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
+    if plain.len() < COMPRESSED_BYTES_MIN {
+        return None;
+    }
+    let (start, prefix) = (buffer.len(), (plain.len() as u32).to_le_bytes());
+    buffer.resize(start + get_maximum_output_size(plain.len()), 0);
+    let payload = compress_into(plain, &mut buffer[start..])
+        .ok()
+        .filter(|length| prefix.len() + length < plain.len() / 8 * 7)
+        .map(|length| [&prefix[..], &buffer[start..start + length]].concat());
+    buffer.truncate(start);
+    payload
+}
+
 /// Appends the block of `plain` to `out`.
 pub(super) fn encode(
     keyring: Option<&Keyring>,
@@ -55,9 +75,7 @@ pub(super) fn encode(
     plain: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), &'static str> {
-    let compressed = (plain.len() >= COMPRESSED_BYTES_MIN)
-        .then(|| lz4_flex::compress_prepend_size(plain))
-        .filter(|compressed| compressed.len() < plain.len() / 8 * 7);
+    let compressed = compress(plain, out);
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
     let compression = [if compressed.is_some() { LZ4 } else { PLAIN }];
@@ -142,6 +160,14 @@ mod tests {
             assert!(repaired(row(1, 2), &changed).is_err());
         }
         assert!(repaired(row(1, 2), &[PLAIN; 100]).is_err());
+    }
+
+    #[test]
+    fn compression_gives_the_payload_of_the_library_and_keeps_the_buffer() {
+        let (plain, mut buffer) = (b"holdfast".repeat(1_000), b"earlier rows".to_vec());
+        let expected = lz4_flex::compress_prepend_size(&plain);
+        assert_eq!(compress(&plain, &mut buffer), Some(expected));
+        assert_eq!(buffer, b"earlier rows");
     }
 
     #[test]
