@@ -1,37 +1,16 @@
 //! What the program says about itself: help, version, completion scripts and manual pages.
 
-use std::{any::TypeId, time::Duration};
-
-use clap::{Command, CommandFactory, Error, error::ErrorKind};
+use clap::{Command, Error, error::ErrorKind};
 
 use super::{
-    command::{AboutCommand, Cli},
-    help,
+    command::AboutCommand,
+    help::{self, root},
     pflag::CommandLine,
 };
-use crate::{Exit, Failure, output};
+use crate::{Exit, Failure};
 
 /// The release of the etcd API that this client speaks.
 const API_VERSION: &str = "3.7";
-
-/// All commands and flags.
-pub(super) fn root() -> Command {
-    with_short_labels(Cli::command()).term_width(output::width())
-}
-
-/// Names numbers and durations by their type, and hides the defaults that mean "not set".
-fn with_short_labels(command: Command) -> Command {
-    command.mut_subcommands(with_short_labels).mut_args(|arg| {
-        let is_unset =
-            matches!(arg.get_default_values(), [value] if value.is_empty() || value == "0");
-        let arg = arg.hide_default_value(is_unset);
-        match arg.get_value_parser().type_id() {
-            id if id == TypeId::of::<Duration>() => arg.value_name("DURATION"),
-            id if id == TypeId::of::<i64>() => arg.value_name("N"),
-            _ => arg,
-        }
-    })
-}
 
 /// The text to print, if `error` is a request for help or for the version.
 pub(super) fn requested(root: &Command, line: &CommandLine<'_>, error: &Error) -> Option<String> {

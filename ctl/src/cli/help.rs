@@ -3,10 +3,15 @@
 //! The parser and the completion scripts do not use this layout, because they need the global flags
 //! in every command.
 
-use clap::{Arg, Command};
+use std::{any::TypeId, time::Duration};
+
+use clap::{Arg, Command, CommandFactory};
 use holdfast_runtime::terminal::{hanging, wrap};
 
-use super::examples::{self, WITH_SERVER, WITHOUT_SERVER};
+use super::{
+    command::Cli,
+    examples::{self, WITH_SERVER, WITHOUT_SERVER},
+};
 use crate::output;
 
 /// The top-level commands by task. clap has only one heading for all subcommands.
@@ -37,9 +42,28 @@ const FLAG_HEADINGS: [(&str, &str, &str); 6] = [
 const GLOBAL_FLAGS_POINTER: &str =
     "`holdfastctl options` lists the global flags, such as --endpoints and -w json.";
 
+/// All commands and flags.
+pub(super) fn root() -> Command {
+    with_short_labels(Cli::command()).term_width(output::width())
+}
+
+/// Names numbers and durations by their type, and hides the defaults that mean "not set".
+fn with_short_labels(command: Command) -> Command {
+    command.mut_subcommands(with_short_labels).mut_args(|arg| {
+        let is_unset =
+            matches!(arg.get_default_values(), [value] if value.is_empty() || value == "0");
+        let arg = arg.hide_default_value(is_unset);
+        match arg.get_value_parser().type_id() {
+            id if id == TypeId::of::<Duration>() => arg.value_name("DURATION"),
+            id if id == TypeId::of::<i64>() => arg.value_name("N"),
+            _ => arg,
+        }
+    })
+}
+
 /// All commands, as the help and the manual pages show them.
 pub(super) fn commands() -> Command {
-    let mut root = super::about::root().disable_help_subcommand(true);
+    let mut root = root().disable_help_subcommand(true);
     root.build();
     root.mut_subcommands(|command| lay_out(command, ""))
 }

@@ -63,7 +63,7 @@ pub(crate) fn parse(
     arguments: impl IntoIterator<Item: Into<OsString>>,
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<Parsed, Failure> {
-    let root = about::root();
+    let root = help::root();
     let mut line = CommandLine::new(&root, arguments);
     let given = match line.matches() {
         Ok(given) => given,
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_create_client_replaces_a_global_flag() {
-        let root = about::root();
+        let root = help::root();
         let mut replaced = Vec::new();
         let mut waiting: Vec<_> = root.get_subcommands().collect();
         while let Some(command) = waiting.pop() {

@@ -5,7 +5,7 @@ use holdfast_runtime::terminal::markdown::{escape, generated_page, item, paragra
 
 /// The reference page of all commands and flags, as Markdown.
 pub fn reference_page() -> String {
-    let mut root = super::about::root().disable_help_subcommand(true);
+    let mut root = super::help::root().disable_help_subcommand(true);
     root.build();
     let mut page = generated_page("Commands of holdfastctl");
     page += &paragraph(&sentence(root.get_about()));
