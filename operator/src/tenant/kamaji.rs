@@ -97,6 +97,30 @@ pub(super) async fn raise_revision(
     Ok(())
 }
 
+/// Makes the DataStore and its Secret exist, or removes them. Returns the time until the next
+/// renewal of the Secret.
+pub(super) async fn converge(
+    fleet: &Fleet,
+    binding: &mut Binding,
+    is_wanted: bool,
+) -> Result<Duration> {
+    if !is_wanted && !binding.has_data_store {
+        return Ok(Duration::MAX);
+    }
+    // Recorded first, so that the DataStore is cleaned up even after an interruption.
+    binding.has_data_store = true;
+    fleet.save(binding).await?;
+    // A DataStore that is no longer wanted may still be in use.
+    let renew_in = ensure_secret(fleet, binding).await?;
+    if is_wanted {
+        ensure_data_store(&fleet.context, binding).await?;
+    } else {
+        delete_data_store(&fleet.context, binding, None).await?;
+        fleet.save(binding).await?;
+    }
+    Ok(renew_in)
+}
+
 /// Creates or renews the DataStore's Secret. Returns the time until the next renewal.
 pub(super) async fn ensure_secret(fleet: &Fleet, binding: &Binding) -> Result<Duration> {
     let (api, name) = (fleet.context.api::<Secret>(), secret_name(binding));
@@ -135,7 +159,7 @@ pub(super) async fn withdraw_secret(context: &Context, binding: &Binding) -> Res
 ///
 /// # Errors
 /// `DataStoreConflict` also if a control plane of another namespace uses it, or waits for it.
-pub(super) async fn ensure_data_store(context: &Context, binding: &Binding) -> Result<()> {
+async fn ensure_data_store(context: &Context, binding: &Binding) -> Result<()> {
     let (api, name) = (data_stores(context), &binding.service_name());
     let (home, secret) = (&context.settings.namespace, secret_name(binding));
     let entry =

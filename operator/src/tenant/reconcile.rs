@@ -217,19 +217,10 @@ async fn serve(
         kamaji::raise_revision(fleet, binding, &mut record).await?;
     }
     let mut renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
-    // Recorded first, so that the DataStore is cleaned up even after an interruption.
-    binding.has_data_store |= is_for_kamaji;
-    fleet.save(binding).await?;
-    if binding.has_data_store {
-        renew_in = renew_in.min(kamaji::ensure_secret(fleet, binding).await?);
+    match kamaji::converge(fleet, binding, is_for_kamaji).await {
+        Ok(due_in) => renew_in = renew_in.min(due_in),
+        Err(error) => refusal = Some(error),
     }
-    let data_store = if is_for_kamaji {
-        kamaji::ensure_data_store(&fleet.context, binding).await
-    } else {
-        kamaji::delete_data_store(&fleet.context, binding, None).await
-    };
-    fleet.save(binding).await?;
-    refusal = data_store.err().or(refusal);
     status.client_ca_generations = match is_ca_trusted {
         true => {
             client_ca::retire(fleet, binding, client_ca, &mut record).await?;
