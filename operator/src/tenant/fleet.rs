@@ -359,8 +359,8 @@ impl Fleet {
         for name in names {
             let obstacle = match self.cluster(&name) {
                 Ok(cluster) if self.is_listed(&cluster) || self.is_accounted_for(&cluster) => {
- continue;
-}
+                    continue;
+                }
                 Ok(_) => "has not answered yet. If it cannot start, ask the platform's administrator to correct or delete it".to_owned(),
                 Err(_) => format!(
                     "does not exist. Ask the platform's administrator to restore it, or to remove it from the ConfigMap {} if it is lost",
