@@ -92,7 +92,8 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
             && !status.awaits_rollback);
     if is_unwritten && !is_new {
         return Err(failure(
-            "the backup is from before the tenant's first write, or the end of its import",
+            "the backup has no keys and no history, as before the tenant's first write or the end \
+             of its import. Choose another backup or time",
         ));
     } else if is_new {
         users::check_target_auth(&target, contents.records.auth.is_enabled()).await?;
