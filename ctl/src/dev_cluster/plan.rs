@@ -191,7 +191,9 @@ pub(super) fn env_file(flags: &[OsString]) -> String {
             _ => "ETCD",
         };
         let name = name.to_uppercase().replace('-', "_");
-        Some(format!("{prefix}_{name}={}\n", shell::word(value)))
+        // Unlike a shell, systemd does not open a quote again after an escaped character.
+        let value = shell::word(value).replace(r"'\''", r#"'"'"'"#);
+        Some(format!("{prefix}_{name}={value}\n"))
     };
     flags.iter().filter_map(line).collect()
 }
@@ -202,6 +204,12 @@ mod tests {
 
     fn layout(members: u8, base_port: u16) -> ClusterLayout {
         ClusterLayout { members, base_port }
+    }
+
+    #[test]
+    fn an_apostrophe_in_the_env_file_is_quoted_for_systemd() {
+        let text = env_file(&["--data-dir=/Jo's/m1".into()]);
+        assert_eq!(text, "ETCD_DATA_DIR='/Jo'\"'\"'s/m1'\n");
     }
 
     #[test]
