@@ -148,6 +148,13 @@ fn a_member_that_exits_at_startup_fails_the_command_with_its_log_tail() {
 }
 
 #[test]
+fn a_taken_port_is_answered_with_the_flag_of_this_command() {
+    let site = TestCluster::new("echo 'cannot listen: Address already in use' >&2; exit 1");
+    let text = stderr_text(&site.run(&["1", "--base-port", &port()]));
+    assert!(text.contains("give --base-port with a new --dir"), "{text}");
+}
+
+#[test]
 fn a_signal_stops_all_members_in_order() {
     let site = TestCluster::new(
         "trap 'echo stopped > \"$here/$name.stopped\"; exit 0' TERM\n\

@@ -175,16 +175,20 @@ fn early_exit_error(processes: &[Process], end: Option<usize>) -> Failure {
     let Some(process) = end.and_then(|index| processes.get(index)) else {
         return Failure::new(Exit::Error, "no member was started");
     };
-    Failure::new(
-        Exit::Error,
-        format!(
-            "member {} ended before the cluster was ready: {}; the end of {}:\n{}",
-            process.name,
-            exit_description(process),
-            process.log.display(),
-            process.log_tail().trim_end()
-        ),
-    )
+    let log_tail = process.log_tail();
+    // The server's own advice names a flag that this command does not have.
+    let advice = if log_tail.contains("Address already in use") {
+        "\nFor a cluster on other ports, give --base-port with a new --dir."
+    } else {
+        ""
+    };
+    bad_state(format!(
+        "member {} ended before the cluster was ready: {}; the end of {}:\n{}{advice}",
+        process.name,
+        exit_description(process),
+        process.log.display(),
+        log_tail.trim_end()
+    ))
 }
 
 fn exit_description(process: &Process) -> String {
