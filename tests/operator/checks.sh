@@ -14,6 +14,8 @@ within() {
     done
 }
 eventually() { within 180 "$@"; }
+# `kubectl wait` fails, instead of waiting, for a definition that has no conditions yet.
+await_crds() { eventually kubectl wait crd --all --for=condition=Established; }
 # throughout SECONDS COMMAND…: for what must not happen, which has no event to wait for.
 throughout() {
     local deadline=$((SECONDS + $1))

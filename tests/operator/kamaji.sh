@@ -9,7 +9,7 @@ install_kamaji_crds() {
             else {dataStoreUsername: $text, dataStoreOverrides:
                 {type: "array", items: {type: "object", properties: {resource: $text, dataStore: $text}}}} end' |
         kubectl create -f -
-    kubectl wait crd --all --for=condition=Established
+    await_crds
 }
 
 # Installs Kamaji. Its default DataStore `etcd` is a real etcd outside the nodes.

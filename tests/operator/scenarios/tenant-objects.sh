@@ -61,7 +61,7 @@ echo '== The CRDs are deleted, and with them Tenants of both policies.'
 change 'deletionPolicy: Retain' tenant copy -n apps
 kubectl delete crd tenants.holdfast.io tenantmoves.holdfast.io --timeout=3m
 apply_crds
-kubectl wait crd --all --for=condition=Established
+await_crds
 declare_tenants
 follow_advice adopt= shop
 have_data
