@@ -91,16 +91,24 @@ async fn a_member_stays_in_the_quorum_while_a_tenant_writes_much_during_its_repa
         }
     };
     write(24).await;
+    raw.put(put("k", "v")).await.unwrap();
     cluster.same_hash().await;
     cluster.terminate(2);
-    flip_last(&cluster, 2, Tenant::Inside, "headers");
-    // A repair prefers the follower's copy, which takes three minutes on this link.
+    flip_last(&cluster, 2, Tenant::Inside, "rows");
+    cluster.restart(2);
+    // The follower's copy takes three minutes on this link.
     let slow = Link {
         bytes_per_second: Some(128 << 10),
         ..Link::default()
     };
     cluster.network().set(1, 2, slow);
-    cluster.restart(2);
+    // The member finds the damage while it cannot get the leader's copy, which would be quick.
+    cluster.network().update(0, 2, |link| link.refused = true);
+    let read = pb::RangeRequest {
+        serializable: true,
+        ..get("k")
+    };
+    cluster.raw(2).range(read).await.unwrap_err();
     let received = async || {
         cluster
             .metric(2, "holdfast_repair_received_bytes_total")
@@ -108,12 +116,14 @@ async fn a_member_stays_in_the_quorum_while_a_tenant_writes_much_during_its_repa
     };
     let has_begun = async || (received().await > 0.0).then_some(());
     eventually(REPAIR_TIMEOUT, "the copy begins", has_begun).await;
+    cluster.network().set(0, 2, Link::default());
+    let neighbour = cluster.client(Tenant::Neighbour, 2, "root");
+    let put = async || neighbour.put(put("k", "v")).await.ok();
+    eventually(PATIENCE, "the member follows the leader again", put).await;
     write(175).await;
 
     // Without the leader, the other tenants depend on the member that repairs.
     cluster.kill(0);
-    let neighbour = cluster.client(Tenant::Neighbour, 2, "root");
-    let put = async || neighbour.put(put("k", "v")).await.ok();
     eventually(PATIENCE, "a put of another tenant", put).await;
     assert_eq!(cluster.metric(2, "holdfast_repairs_total").await, 0.0);
 
