@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use holdfast_harness::{
-    MIB, PATIENCE, Raw, RawWatch, Server, ServerOptions, assert_peak_rss_below, cpu_time,
-    eventually, full_size, holdfast_only, http_get, is_reference, peak_rss_bytes, put_delay,
-    rss_bytes, watch_key, watch_prefix,
+    MIB, PATIENCE, Raw, RawWatch, Server, ServerOptions, anonymous_rss_bytes,
+    assert_peak_rss_below, cpu_time, eventually, full_size, holdfast_only, http_get, is_reference,
+    peak_rss_bytes, put_delay, rss_bytes, watch_key, watch_prefix,
     wire::{everything, get, put},
     within,
 };
@@ -129,11 +129,11 @@ async fn temporary_memory_is_freed_after_many_puts() {
     for client in clients.collect::<Vec<_>>() {
         client.await.unwrap();
     }
-    let limit = 64 * MIB;
-    let small = async || (is_reference() || rss_bytes(server.pid()) <= limit).then_some(());
+    let (limit, used) = (40 * MIB, || anonymous_rss_bytes(server.pid()));
+    let small = async || (is_reference() || used() <= limit).then_some(());
     let what = format!("at most {} MiB", limit / MIB);
     eventually(Duration::from_secs(20), &what, small).await;
-    eprintln!("{} MiB after them", rss_bytes(server.pid()) / MIB);
+    eprintln!("{} MiB after them", used() / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
