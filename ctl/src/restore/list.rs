@@ -2,7 +2,7 @@
 
 use super::{Error, failure, print, source::open_archive};
 use crate::{Failure, cli::ArchiveArgs};
-use holdfast_backup::continuous::{Archive, Manifest, time_text};
+use holdfast_backup::continuous::{Archive, ArchiveError, Manifest, time_text};
 use serde_json::{Value, json};
 
 pub(crate) async fn list(
@@ -29,6 +29,9 @@ async fn describe(
     for id in ids {
         match archive.manifest(&id).await {
             Ok(manifest) => timelines.push((id, manifest)),
+            Err(error @ ArchiveError::NotFound(_)) if timeline.is_none() => failures.push(format!(
+                "{error}. That is normal until the first backup of a new timeline has ended."
+            )),
             Err(error) => failures.push(error.to_string()),
         }
     }

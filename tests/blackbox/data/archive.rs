@@ -219,6 +219,11 @@ async fn compactions_and_restarts_leave_no_gap() {
         );
         outcome(backup(command).arg("--exclude=inside")).unwrap();
     }
+
+    // A timeline has only files while its first full backups are uploaded.
+    fs::remove_dir_all(timeline(folder).join("stream")).unwrap();
+    let output = outcome(&mut backup("backup list")).unwrap_err();
+    assert!(output.contains("until the first backup"), "{output}");
 }
 
 #[tokio::test]
