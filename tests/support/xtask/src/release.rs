@@ -5,7 +5,7 @@ use crate::{
     Result,
     process::{command, output, run, target_dir},
     suites::{
-        Part::{Packages, Script, Upgrade, WithPackages},
+        Part::{Packages, Script, Upgrade, UpgradeScript, WithPackages},
         Suite, blackbox,
     },
     tools::{
@@ -35,7 +35,8 @@ pub(crate) const RELEASE: Suite = Suite {
         Packages,
         WithPackages("tests/drills/packages $PACKAGES"),
         WithPackages("tests/operator/run upgrade-previous fleet-lost walk-kamaji"),
-        WithPackages("tests/endurance/run --duration=8m --tenants=12"),
+        // Disk faults need a preloaded library, which the static programs do not load.
+        UpgradeScript("tests/endurance/run --duration=8m --tenants=12"),
     ],
 };
 
