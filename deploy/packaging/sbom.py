@@ -87,15 +87,15 @@ def bundled_library(package):
 
 def runtime_libraries():
     """Describes what the compilers add to each program, with the licence files."""
-    def library(name):
-        return Path(output("cc", f"-print-file-name={name}").strip()).resolve()
-
+    libc = Path(output("cc", "-print-file-name=libc.a").strip()).resolve()
     rust = output("rustc", "--version").split()[1]
+    # The compiler need not be one of the distribution's packages.
+    gcc = output("cc", "-dumpfullversion").strip()
     glibc = [Path("/usr/share/doc/libc6/copyright"), Path("/usr/share/common-licenses/LGPL-2.1")]
     return [
         (component("rust-std", rust, f"pkg:github/rust-lang/rust@{rust}", "MIT OR Apache-2.0"), []),
-        (debian_component(library("libc.a"), "LGPL-2.1-or-later"), glibc),
-        (debian_component(library("libgcc_eh.a"), "GPL-3.0-or-later WITH GCC-exception-3.1"), []),
+        (debian_component(libc, "LGPL-2.1-or-later"), glibc),
+        (component("libgcc", gcc, f"pkg:generic/gcc@{gcc}", "GPL-3.0-or-later WITH GCC-exception-3.1"), []),
     ]
 
 

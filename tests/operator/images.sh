@@ -27,6 +27,8 @@ link_programs() {
     for library in $(ldd /bin/sh programs/*/* 2>/dev/null | grep -oP '\s\K/\S+' | sort -u); do
         install -D "$library" "root$library"
     done
+    # Without it, the loader does not find the libraries of a compiler outside /usr.
+    install -D /etc/ld.so.cache root/etc/ld.so.cache
 }
 
 # Running containers keep their programs.
