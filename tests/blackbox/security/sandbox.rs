@@ -35,7 +35,7 @@ fn build_probe(library: &Path) {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("blackbox/security/sandbox_probe.c");
     outcome(
         Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
+            .args(["-std=gnu23", "-shared", "-fPIC", "-o"])
             .arg(library)
             .arg(source),
     )

@@ -24,10 +24,10 @@ static int try_open(const char *variable, int flags)
 
 int pthread_setname_np(pthread_t thread, const char *name)
 {
-    char *program[] = {getenv("PROBE_PROGRAM"), NULL};
+    char *program[] = {getenv("PROBE_PROGRAM"), nullptr};
     dprintf(2, "probe %s: read=%d write=%d execute=%d\n", name, try_open("PROBE_READ", O_RDONLY),
             try_open("PROBE_WRITE", O_WRONLY),
-            posix_spawn(NULL, program[0], NULL, NULL, program, program + 1));
+            posix_spawn(nullptr, program[0], nullptr, nullptr, program, program + 1));
     return pthread_equal(thread, pthread_self()) ? prctl(PR_SET_NAME, name) : 0;
 }
 
@@ -40,7 +40,7 @@ __attribute__((constructor)) static void hide_landlock(void)
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
     struct sock_fprog filter = {sizeof steps / sizeof *steps, steps};
-    if (getenv("PROBE_HIDE_LANDLOCK") != NULL) {
+    if (getenv("PROBE_HIDE_LANDLOCK") != nullptr) {
         prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
         prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &filter);
     }

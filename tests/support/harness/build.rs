@@ -25,7 +25,7 @@ fn main() {
     }
     let compiler = env::var_os("CC").unwrap_or_else(|| "cc".into());
     let status = Command::new(&compiler)
-        .args(["-std=gnu11", "-O2", "-g", "-Wall", "-Wextra"])
+        .args(["-std=gnu23", "-O2", "-g", "-Wall", "-Wextra"])
         .args(["-shared", "-fPIC", "-pthread", "-o"])
         .arg(&library)
         .args(SOURCES.map(|name| format!("fault_disk/{name}")))

@@ -46,7 +46,7 @@ impl SlowDisks {
         )?;
         let status = Command::new("cc")
             .current_dir(&directory)
-            .args(["-O2", "-o", "slow_sync", "slow_sync.c"])
+            .args(["-std=gnu23", "-O2", "-o", "slow_sync", "slow_sync.c"])
             .status()
             .context("cannot run cc, which is needed to delay syncs")?;
         ensure!(status.success(), "cannot compile slow_sync.c: {status}");

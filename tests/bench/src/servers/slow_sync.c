@@ -35,7 +35,7 @@ static int64_t now_micros(void)
 }
 
 /* Queues the intercepted calls, and lets each continue after the delay. */
-static _Noreturn void supervise(int listener, const volatile int64_t *delay_micros)
+[[noreturn]] static void supervise(int listener, const volatile int64_t *delay_micros)
 {
     static struct { uint64_t id; int64_t started_at; } calls[WAITING_MAX];
     for (size_t head = 0, tail = 0;;) {
@@ -54,7 +54,7 @@ static _Noreturn void supervise(int listener, const volatile int64_t *delay_micr
         }
         struct pollfd readable = {.fd = listener, .events = POLLIN};
         struct seccomp_notif call = {0};
-        if (ppoll(&readable, 1, &(struct timespec){.tv_nsec = wait * 1000}, NULL) > 0
+        if (ppoll(&readable, 1, &(struct timespec){.tv_nsec = wait * 1000}, nullptr) > 0
             && ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &call) == 0) {
             calls[tail].id = call.id;
             calls[tail].started_at = now_micros();
@@ -85,10 +85,10 @@ static int intercept_syncs(void)
 int main(int argc, char **argv)
 {
     const char *program = getenv("SLOW_SYNC_PROGRAM"), *control = getenv("SLOW_SYNC_CONTROL");
-    if (argc < 1 || program == NULL || control == NULL)
+    if (argc < 1 || program == nullptr || control == nullptr)
         errx(2, "set SLOW_SYNC_PROGRAM and SLOW_SYNC_CONTROL");
     int fd = open(control, O_RDONLY | O_CLOEXEC);
-    int64_t *delay_micros = mmap(NULL, sizeof *delay_micros, PROT_READ, MAP_SHARED, fd, 0);
+    int64_t *delay_micros = mmap(nullptr, sizeof *delay_micros, PROT_READ, MAP_SHARED, fd, 0);
     if (delay_micros == MAP_FAILED)
         err(1, "cannot map %s", control);
     int listener = intercept_syncs();

@@ -17,8 +17,10 @@ __attribute__((constructor)) static void find_real_clock(void)
 
 int clock_gettime(clockid_t clock, struct timespec *time)
 {
-    int result = real_clock != NULL ? real_clock(clock, time) : (int)syscall(SYS_clock_gettime, clock, time);
-    if (result == 0 && control != NULL && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
+    int result = real_clock != nullptr ? real_clock(clock, time)
+                                       : (int)syscall(SYS_clock_gettime, clock, time);
+    if (result == 0 && control != nullptr
+        && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
         time->tv_sec += __atomic_load_n(&control->clock_ahead_seconds, __ATOMIC_RELAXED);
     return result;
 }

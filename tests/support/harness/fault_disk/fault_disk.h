@@ -17,7 +17,6 @@
 #define _GNU_SOURCE
 #include <limits.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <sys/stat.h>
 #include <sys/types.h>
@@ -92,7 +91,7 @@ struct file {
     uint64_t id;
     /* Held while pages are changed or copied to the medium. */
     pthread_mutex_t lock;
-    /* NULL for directories, and for files without a name, which are lost after a power cut. */
+    /* nullptr for directories, and for files without a name, which are lost after a power cut. */
     unsigned char *marks;
     /* The share of this file in `used_bytes`. */
     int64_t bytes;
@@ -100,12 +99,12 @@ struct file {
 
 #pragma GCC visibility push(hidden)
 
-/* NULL if the process does not use a faulty disk. */
+/* nullptr if the process does not use a faulty disk. */
 extern struct control *control;
 extern int state_dir;
 extern char root[PATH_MAX];
 
-_Noreturn void fatal(const char *what, const char *path);
+[[noreturn]] void fatal(const char *what, const char *path);
 int raw_open(int dir, const char *path, int flags, mode_t mode);
 int raw_close(int fd);
 

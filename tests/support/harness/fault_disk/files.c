@@ -26,17 +26,17 @@ static int64_t allocated(const struct stat *found)
 static struct file **slot(ino_t inode)
 {
     struct file **at = &buckets[inode % BUCKETS];
-    while (*at != NULL && (*at)->inode != inode)
+    while (*at != nullptr && (*at)->inode != inode)
         at = &(*at)->next;
     return at;
 }
 
-/* The file of a descriptor; NULL if it is not below the root. */
+/* The file of a descriptor; nullptr if it is not below the root. */
 struct file *find_file(int fd)
 {
     struct stat found;
-    if (control == NULL || fstat(fd, &found) != 0 || found.st_dev != device)
-        return NULL;
+    if (control == nullptr || fstat(fd, &found) != 0 || found.st_dev != device)
+        return nullptr;
     pthread_mutex_lock(&table_lock);
     struct file *file = *slot(found.st_ino);
     pthread_mutex_unlock(&table_lock);
@@ -51,7 +51,7 @@ uint64_t id_of_inode(ino_t inode, const char *path)
     if (length < 0)
         fatal("a file was made behind this library", path);
     text[length] = 0;
-    return strtoull(text, NULL, 10);
+    return strtoull(text, nullptr, 10);
 }
 
 void bind_inode(ino_t inode, uint64_t id)
@@ -71,7 +71,7 @@ static unsigned char *map_marks(uint64_t id)
     int fd = raw_open(state_dir, name, O_RDWR | O_CREAT, 0600);
     if (fd < 0 || syscall(SYS_ftruncate, fd, (off_t)MARK_COUNT) != 0)
         fatal("cannot make", name);
-    void *marks = mmap(NULL, MARK_COUNT, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *marks = mmap(nullptr, MARK_COUNT, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (marks == MAP_FAILED)
         fatal("cannot map", name);
     raw_close(fd);
@@ -82,12 +82,12 @@ static void forget_file(struct file **at)
 {
     struct file *file = *at;
     *at = file->next;
-    if (file->marks != NULL)
+    if (file->marks != nullptr)
         munmap(file->marks, MARK_COUNT);
     free(file);
 }
 
-/* Starts to track an opened file. `path` is NULL for a file without a name. `id` is 0 for an
+/* Starts to track an opened file. `path` is nullptr for a file without a name. `id` is 0 for an
  * existing file. */
 struct file *register_file(int fd, const char *path, uint64_t id)
 {
@@ -96,19 +96,19 @@ struct file *register_file(int fd, const char *path, uint64_t id)
         fatal("cannot examine", path);
     bool regular = S_ISREG(found.st_mode);
     if (!regular && !S_ISDIR(found.st_mode))
-        return NULL;
+        return nullptr;
     pthread_mutex_lock(&table_lock);
     device = found.st_dev;
     struct file **at = slot(found.st_ino);
-    if (*at != NULL && (id != 0 || path == NULL))
+    if (*at != nullptr && (id != 0 || path == nullptr))
         forget_file(at); /* A new file has reused an inode number. */
-    if (*at == NULL) {
+    if (*at == nullptr) {
         struct file *file = calloc(1, sizeof *file);
-        if (file == NULL)
+        if (file == nullptr)
             fatal("no memory for", path);
         file->inode = found.st_ino;
-        pthread_mutex_init(&file->lock, NULL);
-        if (regular && path != NULL) {
+        pthread_mutex_init(&file->lock, nullptr);
+        if (regular && path != nullptr) {
             file->id = id != 0 ? id : id_of_inode(found.st_ino, path);
             file->marks = map_marks(file->id);
         }
@@ -124,11 +124,11 @@ struct file *register_file(int fd, const char *path, uint64_t id)
 static bool is_open(ino_t inode)
 {
     DIR *all = opendir("/proc/self/fd");
-    if (all == NULL)
+    if (all == nullptr)
         fatal("cannot list", "/proc/self/fd");
     bool open = false;
     struct dirent *entry;
-    while (!open && (entry = readdir(all)) != NULL) {
+    while (!open && (entry = readdir(all)) != nullptr) {
         struct stat found;
         int fd = atoi(entry->d_name);
         open = fd != dirfd(all) && entry->d_name[0] != '.' && fstat(fd, &found) == 0
@@ -145,7 +145,7 @@ void remove_if_gone(ino_t inode, int64_t bytes)
         return;
     pthread_mutex_lock(&table_lock);
     struct file **at = slot(inode);
-    if (*at != NULL) {
+    if (*at != nullptr) {
         bytes = (*at)->bytes;
         forget_file(at);
     }
@@ -156,7 +156,7 @@ void remove_if_gone(ino_t inode, int64_t bytes)
 /* Marks all pages that contain bytes from `from` to `to`. */
 void mark_pages(struct file *file, int64_t from, int64_t to, unsigned char how)
 {
-    if (file->marks == NULL || to <= from)
+    if (file->marks == nullptr || to <= from)
         return;
     int64_t last = (to - 1) / PAGE_BYTES;
     if (last >= MARK_COUNT)
@@ -168,7 +168,7 @@ void mark_pages(struct file *file, int64_t from, int64_t to, unsigned char how)
 /* Marks a freed range of bytes: partial pages at its ends as written, the others as truncated. */
 void mark_freed(struct file *file, int64_t from, int64_t to)
 {
-    if (file->marks == NULL || to <= from)
+    if (file->marks == nullptr || to <= from)
         return;
     int64_t first = (from + PAGE_BYTES - 1) / PAGE_BYTES;
     int64_t end = to / PAGE_BYTES;
@@ -205,7 +205,7 @@ static void write_medium(int medium, const char *bytes, size_t length, off_t at)
  * the process may be killed in between. */
 void copy_to_medium(struct file *file, int fd)
 {
-    if (file->marks == NULL)
+    if (file->marks == nullptr)
         return;
     char name[64];
     snprintf(name, sizeof name, "files/%ju", (uintmax_t)file->id);
@@ -219,7 +219,7 @@ void copy_to_medium(struct file *file, int fd)
     if (source < 0 || fstat(source, &found) != 0)
         fatal("cannot read", name);
     /* After a truncation, pages after the end may be marked too. */
-    static __thread char buffer[COPIED_AT_ONCE];
+    static thread_local char buffer[COPIED_AT_ONCE];
     struct stat before;
     if (fstat(medium, &before) != 0)
         fatal("cannot examine the medium of", name);
@@ -262,7 +262,7 @@ void copy_to_medium(struct file *file, int fd)
 /* After a failed sync, the kernel treats the pages as clean. */
 void lose_pages(struct file *file)
 {
-    if (file->marks == NULL)
+    if (file->marks == nullptr)
         return;
     for (int page = 0; page < MARK_COUNT; page++)
         if (file->marks[page] & WRITTEN)

@@ -20,7 +20,7 @@ struct control *control;
 int state_dir = -1;
 char root[PATH_MAX];
 
-_Noreturn void fatal(const char *what, const char *path)
+[[noreturn]] void fatal(const char *what, const char *path)
 {
     char text[PATH_MAX + 256];
     int length = snprintf(text, sizeof text, "fault_disk: %s %s (errno %d)\n", what, path, errno);
@@ -42,9 +42,9 @@ __attribute__((constructor)) static void begin(void)
 {
     const char *place = getenv("FAULT_DISK_ROOT");
     const char *state = getenv("FAULT_DISK_STATE");
-    if (place == NULL || state == NULL)
+    if (place == nullptr || state == nullptr)
         return;
-    if (realpath(place, root) == NULL)
+    if (realpath(place, root) == nullptr)
         fatal("there is no directory", place);
     state_dir = raw_open(AT_FDCWD, state, O_RDONLY | O_DIRECTORY, 0);
     if (state_dir < 0)
@@ -52,7 +52,7 @@ __attribute__((constructor)) static void begin(void)
     int fd = raw_open(state_dir, "control", O_RDWR | O_CREAT, 0600);
     if (fd < 0 || syscall(SYS_ftruncate, fd, (off_t)sizeof *control) != 0)
         fatal("cannot make", "control");
-    control = mmap(NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    control = mmap(nullptr, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (control == MAP_FAILED)
         fatal("cannot map", "control");
     raw_close(fd);
@@ -64,7 +64,7 @@ static void delay_call(uint64_t delay_ms, const uint64_t *removals, uint64_t rem
 {
     while (delay_ms > 0 && __atomic_load_n(removals, __ATOMIC_ACQUIRE) == removals_before) {
         uint64_t step_ms = delay_ms < HEAL_POLL_INTERVAL_MS ? delay_ms : HEAL_POLL_INTERVAL_MS;
-        nanosleep(&(struct timespec){.tv_nsec = (long)step_ms * 1000000}, NULL);
+        nanosleep(&(struct timespec){.tv_nsec = (long)step_ms * 1000000}, nullptr);
         delay_ms -= step_ms;
     }
 }
@@ -84,7 +84,7 @@ static int injected(enum operation operation, int fd, int64_t *length)
             ssize_t got = readlink(link, path, sizeof path - 1);
             path[got < 0 ? 0 : got] = 0;
         }
-        if (strstr(path, rule->path) == NULL)
+        if (strstr(path, rule->path) == nullptr)
             continue;
         uint64_t seen = __atomic_fetch_add(&rule->seen, 1, __ATOMIC_RELAXED);
         if (seen < rule->skipped || seen - rule->skipped >= rule->times)
@@ -106,7 +106,7 @@ static int injected(enum operation operation, int fd, int64_t *length)
 static ssize_t write_file(int fd, const struct iovec *parts, int count, off_t offset)
 {
     struct file *file = find_file(fd);
-    if (file == NULL)
+    if (file == nullptr)
         return offset < 0 ? syscall(SYS_writev, fd, parts, count)
                           : syscall(SYS_pwritev, fd, parts, count, offset, 0);
     /* A short write uses only the first part, so skip empty parts. */
@@ -167,7 +167,7 @@ ssize_t writev(int fd, const struct iovec *parts, int count)
 /* The store reads its segments with this call. This library uses `pread`. */
 ssize_t pread64(int fd, void *bytes, size_t length, off_t offset)
 {
-    int error = control == NULL ? 0 : injected(READ, fd, &(int64_t){0});
+    int error = control == nullptr ? 0 : injected(READ, fd, &(int64_t){0});
     if (error == 0)
         return syscall(SYS_pread64, fd, bytes, length, offset);
     errno = error;
@@ -198,7 +198,7 @@ ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offset)
 /* Copies inside the kernel fail as if unsupported, so that callers read and write instead. */
 ssize_t copy_file_range(int in, off64_t *from, int out, off64_t *to, size_t length, unsigned int flags)
 {
-    if (find_file(out) == NULL)
+    if (find_file(out) == nullptr)
         return syscall(SYS_copy_file_range, in, from, out, to, length, flags);
     errno = ENOSYS;
     return -1;
@@ -206,7 +206,7 @@ ssize_t copy_file_range(int in, off64_t *from, int out, off64_t *to, size_t leng
 
 ssize_t sendfile64(int out, int in, off64_t *from, size_t length)
 {
-    if (find_file(out) == NULL)
+    if (find_file(out) == nullptr)
         return syscall(SYS_sendfile, out, in, from, length);
     errno = ENOSYS;
     return -1;
@@ -215,7 +215,7 @@ ssize_t sendfile64(int out, int in, off64_t *from, size_t length)
 static int resize(int fd, off_t length)
 {
     struct file *file = find_file(fd);
-    if (file == NULL)
+    if (file == nullptr)
         return (int)syscall(SYS_ftruncate, fd, length);
     pthread_mutex_lock(&file->lock);
     struct stat before;
@@ -242,7 +242,7 @@ int ftruncate(int fd, off_t length)
 int fallocate64(int fd, int mode, off_t offset, off_t length)
 {
     struct file *file = find_file(fd);
-    if (file == NULL)
+    if (file == nullptr)
         return (int)syscall(SYS_fallocate, fd, mode, offset, length);
     pthread_mutex_lock(&file->lock);
     int done = -1;
@@ -281,7 +281,7 @@ int posix_fallocate(int fd, off_t offset, off_t length)
 static int sync_file(int fd)
 {
     struct file *file = find_file(fd);
-    if (file == NULL)
+    if (file == nullptr)
         return (int)syscall(SYS_fsync, fd);
     __atomic_fetch_add(&control->syncs, 1, __ATOMIC_RELAXED);
     int64_t none = 0;
@@ -317,7 +317,7 @@ int fdatasync(int fd)
 static int open_file(int dir, const char *name, int flags, mode_t mode)
 {
     char path[PATH_MAX];
-    if (control == NULL || (flags & O_PATH) || !path_below_root(dir, name, path))
+    if (control == nullptr || (flags & O_PATH) || !path_below_root(dir, name, path))
         return raw_open(dir, name, flags, mode);
     bool nameless = (flags & O_TMPFILE) == O_TMPFILE;
     if (nameless || !(flags & O_CREAT)) {
@@ -325,7 +325,7 @@ static int open_file(int dir, const char *name, int flags, mode_t mode)
         pthread_mutex_lock(&names_lock);
         int fd = raw_open(dir, name, flags & ~O_TRUNC, mode);
         if (fd >= 0)
-            register_file(fd, nameless ? NULL : path, 0);
+            register_file(fd, nameless ? nullptr : path, 0);
         pthread_mutex_unlock(&names_lock);
         if (fd >= 0 && (flags & O_TRUNC))
             resize(fd, 0);
@@ -396,7 +396,7 @@ int close(int fd)
 {
     struct stat found;
     struct file *file = find_file(fd);
-    if (file == NULL || fstat(fd, &found) != 0 || found.st_nlink != 0)
+    if (file == nullptr || fstat(fd, &found) != 0 || found.st_nlink != 0)
         return raw_close(fd);
     pthread_mutex_lock(&names_lock);
     int done = raw_close(fd);
@@ -425,7 +425,7 @@ static void name_is_gone(uint64_t id, const struct stat *found)
 int unlinkat(int dir, const char *name, int flags)
 {
     char path[PATH_MAX];
-    if (control == NULL || !path_below_root(dir, name, path))
+    if (control == nullptr || !path_below_root(dir, name, path))
         return (int)syscall(SYS_unlinkat, dir, name, flags);
     pthread_mutex_lock(&names_lock);
     struct stat found;
@@ -454,7 +454,7 @@ int rmdir(const char *path)
 int mkdirat(int dir, const char *name, mode_t mode)
 {
     char path[PATH_MAX];
-    if (control == NULL || !path_below_root(dir, name, path))
+    if (control == nullptr || !path_below_root(dir, name, path))
         return (int)syscall(SYS_mkdirat, dir, name, mode);
     pthread_mutex_lock(&names_lock);
     struct stat found;
@@ -480,8 +480,8 @@ int mkdir(const char *path, mode_t mode)
 int renameat2(int old_dir, const char *old, int new_dir, const char *new, unsigned int flags)
 {
     char from[PATH_MAX], to[PATH_MAX];
-    bool leaves = control != NULL && path_below_root(old_dir, old, from);
-    bool comes = control != NULL && path_below_root(new_dir, new, to);
+    bool leaves = control != nullptr && path_below_root(old_dir, old, from);
+    bool comes = control != nullptr && path_below_root(new_dir, new, to);
     if (!leaves && !comes)
         return (int)syscall(SYS_renameat2, old_dir, old, new_dir, new, flags);
     if (leaves != comes || (flags & ~(unsigned int)RENAME_NOREPLACE))
@@ -513,9 +513,9 @@ int rename(const char *old, const char *new)
 int linkat(int old_dir, const char *old, int new_dir, const char *new, int flags)
 {
     char from[PATH_MAX], to[PATH_MAX];
-    bool comes = control != NULL && path_below_root(new_dir, new, to);
+    bool comes = control != nullptr && path_below_root(new_dir, new, to);
     /* Like an SMB share. */
-    if (getenv("FAULT_DISK_NO_HARD_LINKS") != NULL) {
+    if (getenv("FAULT_DISK_NO_HARD_LINKS") != nullptr) {
         errno = EIO;
         return -1;
     }
@@ -569,7 +569,7 @@ static int space_of(int fd, struct statvfs *space)
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t got = readlink(link, path, sizeof path - 1);
     size_t above = strlen(root);
-    if (control != NULL && got >= (ssize_t)above && memcmp(path, root, above) == 0)
+    if (control != nullptr && got >= (ssize_t)above && memcmp(path, root, above) == 0)
         bound_space(space);
     return 0;
 }

@@ -41,12 +41,12 @@ bool path_below_root(int dir, const char *path, char *relative)
     memcpy(parent, path, length);
     parent[length] = 0;
     char *slash = strrchr(parent, '/');
-    const char *name = slash == NULL ? parent : slash + 1;
+    const char *name = slash == nullptr ? parent : slash + 1;
     char last[NAME_MAX + 1];
     if (strlen(name) > NAME_MAX)
         return false;
     strcpy(last, name);
-    if (slash == NULL)
+    if (slash == nullptr)
         strcpy(parent, ".");
     else
         slash[slash == parent ? 1 : 0] = 0;
@@ -96,7 +96,7 @@ void forget_medium(uint64_t id)
     if (removed_count == removed_room) {
         removed_room = removed_room * 2 + 64;
         removed = realloc(removed, removed_room * sizeof *removed);
-        if (removed == NULL)
+        if (removed == nullptr)
             fatal("no memory for", "removed files");
     }
     removed[removed_count++] = id;
@@ -130,18 +130,18 @@ static void settle_last_change(void)
         fatal("cannot read", "names");
     text[length] = 0;
     char *whole = strrchr(text, '\n');
-    off_t kept = whole == NULL ? from : from + (whole - text) + 1;
+    off_t kept = whole == nullptr ? from : from + (whole - text) + 1;
     if (kept != end) {
         /* An incomplete line: the change had not started yet. */
         if (syscall(SYS_ftruncate, names, kept) != 0)
             fatal("cannot cut", "names");
         return;
     }
-    if (whole == NULL)
+    if (whole == nullptr)
         return;
     *whole = 0;
     char *line = strrchr(text, '\n');
-    line = line == NULL ? text : line + 1;
+    line = line == nullptr ? text : line + 1;
     if (line[0] != '?')
         return;
     begun = from + (line - text);
@@ -157,7 +157,7 @@ static void settle_last_change(void)
     bool exists = lstat(full, &found) == 0;
     if (kind == 'c' && exists)
         bind_inode(found.st_ino, id);
-    end_name_change(strchr("cml", kind) != NULL ? exists : !exists);
+    end_name_change(strchr("cml", kind) != nullptr ? exists : !exists);
 }
 
 static bool importing;
@@ -178,14 +178,14 @@ static int meet(const char *path, const struct stat *found, int type, struct FTW
         int fd = raw_open(AT_FDCWD, path, O_RDONLY, 0);
         /* All hard links of a file have its id. */
         struct file *linked = find_file(fd);
-        uint64_t id = linked != NULL ? linked->id : ++control->next_id;
+        uint64_t id = linked != nullptr ? linked->id : ++control->next_id;
         begin_name_change('c', id, relative, "");
         bind_inode(found->st_ino, id);
         char name[64];
         snprintf(name, sizeof name, "files/%ju", (uintmax_t)id);
         raw_close(raw_open(state_dir, name, O_WRONLY | O_CREAT, 0600));
-        struct file *file = fd < 0 ? NULL : register_file(fd, relative, id);
-        if (file == NULL)
+        struct file *file = fd < 0 ? nullptr : register_file(fd, relative, id);
+        if (file == nullptr)
             fatal("only files and directories can be followed, not", path);
         /* Written zeros may be stored as unwritten extents. A fully allocated file has no holes. */
         off_t hole = (off_t)found->st_blocks * 512 >= found->st_size ? found->st_size : 0;
