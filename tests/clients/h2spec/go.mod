@@ -1,7 +1,7 @@
 // Only names h2spec and the versions of its libraries: it has no go.mod of its own.
 module holdfast/tests/clients/h2spec
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/summerwind/h2spec/cmd/h2spec
 

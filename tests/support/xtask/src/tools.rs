@@ -73,7 +73,7 @@ pub(crate) const MINIO: Tool = Tool {
 /// Needs [`NPM`].
 const AZURITE: Tool = Tool {
     check: "hash azurite-blob",
-    source: Source::Build("npm install --global --ignore-scripts --no-audit azurite@3.35.0"),
+    source: Source::Build("npm install --global --ignore-scripts --no-audit azurite@3.38.0"),
 };
 const GRPCURL: Tool = Tool {
     check: "hash grpcurl",
@@ -118,9 +118,18 @@ pub(crate) const GO: Tool = Tool {
     source: Source::CondaForge("go-nocgo=1.26", None),
 };
 pub(crate) const CHROMIUM: Tool = debian("chromium", "hash chromium");
-pub(crate) const JAVA: Tool = debian("default-jdk-headless maven", "hash javac mvn");
-pub(crate) const NPM: Tool = debian("npm", "hash npm");
-pub(crate) const PYTHON: Tool = debian("python3-venv", "python3 -c 'import ensurepip'");
+pub(crate) const JAVA: Tool = Tool {
+    check: "javac --release 25 --version && hash mvn",
+    source: Source::CondaForge("openjdk=25 maven", None),
+};
+pub(crate) const NPM: Tool = Tool {
+    check: "hash npm && node -e 'process.exit(+(parseInt(process.versions.node) < 26))'",
+    source: Source::CondaForge("nodejs=26", None),
+};
+pub(crate) const PYTHON: Tool = Tool {
+    check: "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))'",
+    source: Source::CondaForge("python=3.15", None),
+};
 /// Needs [`PYTHON`]. Without an index, pip succeeds only if the pinned versions are installed.
 const PYTHON_EXAMPLE: Tool = Tool {
     check: "target/tools/python/bin/python -m pip install --no-index \
