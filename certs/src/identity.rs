@@ -247,14 +247,7 @@ fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, CertR
                 .map(str::to_owned)
                 .map_err(|_| malformed("common name"))
         }
-        Tag::BmpString if bytes.len().is_multiple_of(2) => {
-            let units = bytes
-                .chunks_exact(2)
-                .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-            char::decode_utf16(units)
-                .collect::<Result<_, _>>()
-                .map_err(|_| malformed("common name"))
-        }
+        Tag::BmpString => String::from_utf16be(bytes).map_err(|_| malformed("common name")),
         // Teletex strings have no single meaning outside ASCII.
         Tag::T61String if bytes.is_ascii() => Ok(bytes.iter().copied().map(char::from).collect()),
         _ => Err(malformed("common name")),

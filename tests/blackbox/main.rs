@@ -8,9 +8,7 @@
 // The selection uses only a part of what the modules share.
 #![cfg_attr(not(feature = "all"), allow(dead_code))]
 #![expect(
-    clippy::expect_used,
     clippy::panic,
-    clippy::unwrap_used,
     reason = "test code: a panic is the report of a failure"
 )]
 

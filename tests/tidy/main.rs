@@ -4,7 +4,6 @@
 
 #![expect(
     clippy::panic,
-    clippy::unwrap_used,
     reason = "test code: a panic is the report of a failure"
 )]
 

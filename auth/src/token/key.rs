@@ -190,11 +190,13 @@ impl Key {
         // Use a keyed hash: with a plain digest in the key ID, secrets could be guessed offline.
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         let digest = digest_array(hmac::sign(&key, b"holdfast token key id").as_ref());
+        let material =
+            DecodingKey::from_secret(secret).map_err(|_| KeyError::Invalid(algorithm))?;
         Ok(Key {
             algorithm,
             id: key_id(&digest),
             digest,
-            material: Arc::new(DecodingKey::from_secret(secret)),
+            material: Arc::new(material),
         })
     }
 

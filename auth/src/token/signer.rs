@@ -82,17 +82,18 @@ impl Signer {
     /// [`KeyError`] if the file does not contain exactly one key of the algorithm's type, or if the
     /// key is too weak.
     pub fn from_pem(algorithm: Algorithm, file: &[u8]) -> Result<Signer, KeyError> {
+        let invalid = || KeyError::Invalid(algorithm);
         let labels: &[&str] = match algorithm.family() {
             KeyFamily::Hmac => {
                 let key = Key::secret(algorithm, file)?;
-                return Signer::new(key, None, EncodingKey::from_secret(file));
+                let secret = EncodingKey::from_secret(file).map_err(|_| invalid())?;
+                return Signer::new(key, None, secret);
             }
             KeyFamily::Ed25519 => &["PRIVATE KEY"],
             KeyFamily::Ec => &["PRIVATE KEY", "EC PRIVATE KEY"],
             KeyFamily::Rsa => &["PRIVATE KEY", "RSA PRIVATE KEY"],
         };
         let (label, der) = single_pem_block(file, labels, "private key")?;
-        let invalid = || KeyError::Invalid(algorithm);
         let (public, private) = match algorithm.family() {
             KeyFamily::Rsa => {
                 // The library signs only with keys in PKCS#1 form.

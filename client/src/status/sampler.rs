@@ -3,6 +3,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    iter::{repeat, repeat_n},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -323,16 +324,10 @@ pub(crate) struct Sampler<'a> {
 /// Adds to `samples` until it is dropped. `wants_top` says whether the user may call the RPC Top.
 pub async fn run(client: &Client, samples: &Samples, wants_top: impl Fn() -> bool) {
     let mut sampler = Sampler::new(client, MEMBER_TIMEOUT);
-    for count in 0_usize.. {
+    for interval in repeat_n(FIRST_INTERVAL, FIRST_SAMPLES).chain(repeat(SAMPLE_INTERVAL)) {
         let sample = sampler.sample(wants_top()).await;
         samples.0.send_modify(|history| history.add(sample));
-        let is_early = count < FIRST_SAMPLES;
-        tokio::time::sleep(if is_early {
-            FIRST_INTERVAL
-        } else {
-            SAMPLE_INTERVAL
-        })
-        .await;
+        tokio::time::sleep(interval).await;
     }
 }
 

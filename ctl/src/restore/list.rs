@@ -60,7 +60,7 @@ async fn describe(
         }
     }
     let old = archive.old_backups_until().await?.map(|until| {
-        let until = Some(format!(" until {}", time_text(until))).filter(|_| until > 0);
+        let until = (until > 0).then(|| format!(" until {}", time_text(until)));
         format!(
             "There are backups of Holdfast 0.2.0{}, which only that release reads.",
             until.unwrap_or_default()

@@ -1,7 +1,5 @@
 //! Put, compare-and-swap, watch and lock, with the crate etcd-client.
 
-#![expect(clippy::print_stdout, reason = "a program for the command line")]
-
 use etcd_client::{
     Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, LockOptions, TlsOptions,
     Txn, TxnOp, WatchOptions,

@@ -1,4 +1,5 @@
 use std::fmt::Write;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 /// Quotes bytes like Go's `%q`: printable Unicode is kept, invalid UTF-8 becomes `\xff`.
 pub fn quote(bytes: &[u8]) -> String {
@@ -42,18 +43,10 @@ fn quote_char(c: char, quoted: &mut String) {
     quoted.push_str(escape);
 }
 
-/// Whether Go prints `c` without an escape. Rust's string escape uses the same definition of
-/// printable, except that it also escapes a combining mark at the start of a string. So `c` is
-/// tested as the second character.
+/// Whether Go prints `c` without an escape, as its `strconv.IsPrint` decides.
 fn is_printable(c: char) -> bool {
-    match c {
-        ' '..='~' => true,
-        '\0'..='\x7f' => false,
-        _ => {
-            let text: String = ['a', c].iter().collect();
-            text.escape_debug().count() == 2
-        }
-    }
+    use GeneralCategoryGroup::{Other, Separator};
+    c == ' ' || !matches!(c.general_category_group(), Other | Separator)
 }
 
 /// Parses a Go string literal (`"…"` or `` `…` ``) at the start of `text`. Returns its value and

@@ -49,7 +49,7 @@ impl RateLimiter {
         let latest = now + (BURST + WAIT_MAX).as_nanos() as u64;
         let add_debt = |at: u64| Some(at.max(now).saturating_add(nanos).min(latest));
         // Cannot fail: `add_debt` always has a value.
-        let _ = self.debt_ends_at.fetch_update(Relaxed, Relaxed, add_debt);
+        let _ = self.debt_ends_at.try_update(Relaxed, Relaxed, add_debt);
     }
 
     /// The limit and how long the next request has to wait, if it has to.

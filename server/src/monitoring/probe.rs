@@ -232,7 +232,7 @@ impl Probe for TenantProbe {
     }
 
     fn metrics(&self) -> Option<&Metrics> {
-        Some(&*self.probe.metrics).filter(|_| self.tenant.id == TenantId::DEFAULT)
+        (self.tenant.id == TenantId::DEFAULT).then_some(&*self.probe.metrics)
     }
 
     fn should_log(&self, check: &'static str, failure: Option<&str>) -> bool {

@@ -38,7 +38,7 @@ fn record(kind: u8, id: &[u8], value: &[u8]) -> Change {
 }
 
 fn has_member_record(changes: &[Change], id: u64) -> bool {
-    let wanted = [&[b'm'][..], &id.to_be_bytes()].concat();
+    let wanted = [&b"m"[..], &id.to_be_bytes()].concat();
     changes
         .iter()
         .any(|change| matches!(change, Change::PutMeta(key, _) if *key == wanted))

@@ -2,10 +2,6 @@
 //!
 //! This crate must not know Holdfast's internals: it uses the wire protocol and starts server
 //! binaries.
-#![expect(
-    clippy::print_stdout,
-    reason = "a command line tool speaks on standard output"
-)]
 
 mod arguments;
 mod chart;

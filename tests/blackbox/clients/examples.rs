@@ -63,11 +63,13 @@ fn the_examples_print_what_the_page_shows_as_a_user_of_a_tenant() {
     };
     copy(&folder.path().join("example"));
     copy(&root().join("target/tools/python"));
-    // Cargo has built the examples together with this test, which is target/<profile>/deps/<test>.
+    // Cargo has built the examples together with this test, which is
+    // target/<profile>/build/<package>/<hash>/out/<test>.
     let test = env::current_exe().unwrap();
+    let examples = test.ancestors().nth(5).unwrap().join("examples");
     for arguments in text.split("--example ").skip(1) {
         let name = arguments.split([' ', '\n', '`', ')']).next().unwrap();
-        copy(&test.with_file_name("../examples").join(name));
+        copy(&examples.join(name));
     }
 
     let setup = Step {

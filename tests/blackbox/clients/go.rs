@@ -276,7 +276,7 @@ async fn replace_member(cluster: &mut Cluster) {
 
 /// Grants and revokes another role, for the users in turn and for the last one each time.
 async fn change_roles(members: Vec<Raw>, users: usize) {
-    for round in 0.. {
+    for round in 0..usize::MAX {
         for name in [user(round % users), user(users - 1)] {
             // Some changes fail because members are being restarted.
             let root = &members[round % members.len()];

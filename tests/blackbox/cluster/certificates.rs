@@ -1,10 +1,5 @@
 //! Replacing certificates and CAs of running members.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_certs::{Ca, Issued, LeafRequest};
 use holdfast_doubles::TestCrl;
 use holdfast_harness::{

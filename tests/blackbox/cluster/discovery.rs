@@ -1,10 +1,5 @@
 //! Members that find each other through a discovery service.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use super::holdfastctl;
 use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,

@@ -61,10 +61,6 @@ use holdfast_harness::{
 };
 
 /// Returns the output of a program, or why it failed.
-#[expect(
-    clippy::expect_used,
-    reason = "test code: a panic is the report of a failure"
-)]
 async fn holdfastctl(arguments: &[&str]) -> Result<String, String> {
     let program = server_binary().with_file_name("holdfastctl");
     let ended = tokio::process::Command::new(program)

@@ -48,7 +48,7 @@ fn ctl(cluster: &Cluster, folder: &Path, user: &str, arguments: &str) -> Command
 
 /// Writes at a rate that rises and falls, until the test ends.
 async fn load(raw: Raw) {
-    for step in 0_u32.. {
+    for step in 0..u32::MAX {
         let key = format!("/shop/carts/{}", step % 40);
         let _ = raw.put(holdfast_harness::wire::put(&key, "{}")).await;
         let pause = 40.0 + 25.0 * (f64::from(step) / 25.0).sin();

@@ -51,7 +51,7 @@ fn a_member_starts_although_vault_lacks_its_mount_for_a_moment() {
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let one_less = |count: u32| count.checked_sub(1);
-            let refused = remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less);
+            let refused = remaining.try_update(Ordering::SeqCst, Ordering::SeqCst, one_less);
             answer(&stream, refused.is_err());
         }
     });

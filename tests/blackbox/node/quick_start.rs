@@ -1,10 +1,5 @@
 //! The quick start: `holdfast` without settings prints commands that work, and fits the terminal.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::{
     PATIENCE, Running, SCREEN_WIDTHS, Screen, Server, ServerOptions, free_port, holdfast_only,
     outcome, require_program, require_root, security::holdfastctl, server_binary,

@@ -1,10 +1,5 @@
 //! The log line of a slow request says who asked for what, and where the time went.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::cluster::{Cluster, ClusterOptions};
 use holdfast_harness::fault_disk::{Fault, FaultDisk};
 use holdfast_harness::security::audit::AuditedServer;

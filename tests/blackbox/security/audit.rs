@@ -1,10 +1,5 @@
 //! The audit log as seen by users: what it contains and what it must not contain.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_doubles::TestLeaf;
 use holdfast_harness::security::{
     AuditFile, Site,

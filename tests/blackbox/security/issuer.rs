@@ -1,10 +1,5 @@
 //! Tokens of an issuer with `keys`: which identities they can have, and forged tokens.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, message, now, sign_hs256, with},

@@ -1,10 +1,5 @@
 //! Rotation of token keys.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 use holdfast_harness::security::jwt::decode_parts;
 use holdfast_harness::{
     AuthServer,

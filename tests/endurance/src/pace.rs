@@ -36,7 +36,7 @@ impl Pace {
 
     /// Follows the load until the future is dropped.
     pub(crate) async fn adapt(&self, journal: &Journal) {
-        for probe in 1_usize.. {
+        for probe in 1..usize::MAX {
             let due = Instant::now() + PROBE_INTERVAL;
             tokio::time::sleep_until(due.into()).await;
             let factor = if due.elapsed() > LATENESS_MAX {

@@ -6,8 +6,6 @@
 //! the programs in `fuzz_targets/` (see `tests/fuzz/README.md`). `tests/smoke.rs` runs them on the
 //! committed inputs, with every toolchain.
 
-#![expect(clippy::expect_used, reason = "a target reports by panicking")]
-
 mod certificate;
 mod input;
 mod targets;

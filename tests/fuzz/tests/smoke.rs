@@ -1,11 +1,6 @@
 //! Runs all targets on the committed inputs and on mutations of them, in tier 2 and without
 //! libFuzzer. `HOLDFAST_FULL=1` makes more mutations.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a test fails by panicking, also in what its functions share"
-)]
-
 use holdfast_fuzz::{TARGETS, Target, seeds, target};
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,11 +1,5 @@
 //! Command line: runs one seed with a trace, or many seeds on several threads.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a command line tool speaks on both"
-)]
-
 use holdfast_simulator::{Counters, Report, copies, fleet, run};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -366,7 +366,6 @@ pub(crate) fn server_command(command: &holdfast_state::Command) -> Vec<u8> {
     out
 }
 
-#[expect(clippy::print_stdout, reason = "a trace is asked for to be read")]
 pub(crate) fn trace_line(now: Micros, text: &str) {
     println!("{:>10.3} ms  {text}", now as f64 / 1000.0);
 }

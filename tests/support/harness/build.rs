@@ -1,10 +1,6 @@
 //! Compiles `fault_disk/`, the preload library that `src/fault_disk` uses to inject disk faults.
 
-#![expect(
-    clippy::panic,
-    clippy::expect_used,
-    reason = "a build that cannot go on says why"
-)]
+#![expect(clippy::panic, reason = "a build that cannot go on says why")]
 
 use std::{env, path::PathBuf, process::Command};
 

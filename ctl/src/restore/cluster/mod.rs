@@ -83,7 +83,7 @@ impl MemberRestore {
         // The snapshot of a single tenant needs no key, and is refused with one.
         let needs_member = !is_only_default || flags.file.is_none();
         Ok(MemberRestore {
-            source: Source::new(flags, Some(&*config).filter(|_| needs_member))?,
+            source: Source::new(flags, needs_member.then_some(&*config))?,
             bump: args.bump_revision,
             config,
             selection,

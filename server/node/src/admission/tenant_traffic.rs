@@ -188,7 +188,7 @@ impl TenantTraffic {
         let latest = now + BURST.as_nanos() as u64;
         let admitted =
             self.next_due_nanos
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
                     let next = next.max(now) + interval;
                     (next <= latest).then_some(next)
                 });

@@ -85,10 +85,6 @@ pub(crate) struct RaftState {
 /// # Errors
 ///
 /// The response to send instead: a refusal, or that to a preflight request.
-#[expect(
-    clippy::result_large_err,
-    reason = "an answer is moved once per refused request"
-)]
 pub(crate) fn admit(
     parts: &Parts,
     plaintext: bool,

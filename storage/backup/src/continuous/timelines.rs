@@ -206,7 +206,7 @@ impl Timelines {
             .newer_old_backups()
             .filter(|_| named.is_none() || self.all.is_empty())
         {
-            let until = Some(format!(", until {}", time_text(until))).filter(|_| until > 0);
+            let until = (until > 0).then(|| format!(", until {}", time_text(until)));
             return Err(ArchiveError::NotFound(format!(
                 "the newest backups at --backup-url are those of Holdfast 0.2.0{}. Only that release reads them: restore with its holdfastctl, or name one of this release's timelines as --timeline",
                 until.unwrap_or_default()

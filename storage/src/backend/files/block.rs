@@ -6,15 +6,13 @@ use crate::keyring::{CipherError, KeyOwner, Keyring};
 use crate::types::{Revision, TenantId};
 use bytes::{Buf, Bytes};
 use crc32c::crc32c_append;
-use lz4_flex::block::{compress_into, get_maximum_output_size};
+use lz4_flex::block::{compress_into, decompress_size_prepended, get_maximum_output_size};
 
 const PLAIN: u8 = 0;
 /// The payload is `length u32 LE | LZ4 block`.
 const LZ4: u8 = 1;
 /// Shorter blocks rarely shrink by enough to pay for the attempt.
 const COMPRESSED_BYTES_MIN: usize = 512;
-/// The format of LZ4 cannot expand its input by more.
-const EXPANSION_MAX: usize = 255;
 
 /// Identifies the data of a block. The address is not stored, but checksum and encryption cover it.
 /// So a block that is read under another address is invalid.
@@ -51,7 +49,7 @@ impl BlockAddress {
 
 /// The payload of [`LZ4`], if it saves more than an eighth. The contents of `buffer` do not change.
 ///
-/// The compressor writes behind the end of `buffer`. `lz4_flex::compress_prepend_size` would
+/// The compressor writes behind the end of `buffer`. The library's `compress_prepend_size` would
 /// allocate zeroed memory instead. jemalloc zeroes a large allocation by returning its pages to the
 /// kernel, so each page of a large row would cause a page fault.
 fn compress(plain: &[u8], buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
@@ -115,12 +113,10 @@ pub(super) fn decode(
             body.advance(1);
             Ok(body)
         }
-        [LZ4, payload @ ..] => lz4_flex::block::uncompressed_size(payload)
-            .ok()
-            .filter(|(length, _)| length / EXPANSION_MAX <= payload.len())
-            .and_then(|(length, compressed)| lz4_flex::decompress(compressed, length).ok())
+        // The library refuses a length that the payload cannot expand to, before it allocates.
+        [LZ4, payload @ ..] => decompress_size_prepended(payload)
             .map(Bytes::from)
-            .ok_or("block cannot be decompressed"),
+            .map_err(|_| "block cannot be decompressed"),
         _ => Err("unknown compression"),
     }
 }
@@ -165,7 +161,7 @@ mod tests {
     #[test]
     fn compression_gives_the_payload_of_the_library_and_keeps_the_buffer() {
         let (plain, mut buffer) = (b"holdfast".repeat(1_000), b"earlier rows".to_vec());
-        let expected = lz4_flex::compress_prepend_size(&plain);
+        let expected = lz4_flex::block::compress_prepend_size(&plain);
         assert_eq!(compress(&plain, &mut buffer), Some(expected));
         assert_eq!(buffer, b"earlier rows");
     }

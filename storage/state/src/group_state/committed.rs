@@ -70,8 +70,11 @@ impl CommittedRows<'_> {
 impl History for Tenants {
     fn revision(&self, tenant: TenantId) -> i64 {
         // In quarantine, the index may have half of a command.
-        let of =
-            |state: Arc<Tenant>| Some(state.revision()).filter(|_| !state.quarantine.is_active());
+        let of = |state: Arc<Tenant>| {
+            // Read first, so that a quarantine that begins meanwhile is seen.
+            let revision = state.revision();
+            (!state.quarantine.is_active()).then_some(revision)
+        };
         self.get(tenant)
             .and_then(of)
             .unwrap_or_else(|| self.published(tenant))

@@ -132,8 +132,8 @@ impl Scheduler {
 /// The work that a [`crate::Machine`] has left to other threads (`docs/internals/apply.md`).
 pub struct Backlogs {
     tenants: Arc<Tenants>,
-    /// Not parking_lot's mutex: its fair unlocking would hand the lock to a woken thread of low
-    /// priority, and Raft's thread would wait for that thread.
+    /// Must never be unlocked fairly: that would hand the lock to a woken thread of low priority,
+    /// and Raft's thread would wait for that thread.
     state: std::sync::Mutex<Scheduler>,
     changed: Condvar,
     /// Locked for reading while work runs, or a repair replays a command.

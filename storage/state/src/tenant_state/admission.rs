@@ -202,7 +202,7 @@ impl Tenant {
         let take = |reserved: u64| Some(reserved + new).filter(|reserved| *reserved <= free);
         self.space
             .reserved_keys
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .map_err(|_| Refusal::NoSpace)?;
         // The index stays locked until here. Otherwise keys that are applied meanwhile would count
         // neither as keys nor as reserved.

@@ -108,7 +108,7 @@ impl Tenant {
         let take = |reserved: u64| Some(reserved + bytes).filter(|reserved| *reserved <= free);
         self.space
             .reserved_key_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .map_err(|_| Refusal::NoSpace)?;
         let tenant = self.clone();
         Ok(Some(KeyBytesReservation { tenant, bytes }))

@@ -108,7 +108,7 @@ impl Space {
         let rest = |size: u64| Some(size.saturating_sub(pruned.total));
         let _ = self
             .bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         let mut stored = self.stored.lock();
         for (writer, bytes) in &pruned.by_writer.0 {
             stored.remove(*writer, *bytes);

@@ -176,7 +176,7 @@ impl Node {
 /// The record of a tenant without users, limits and CAs (`docs/internals/formats.md`, "State
 /// records").
 pub(crate) fn tenant_record(id: TenantId) -> Change {
-    let key = [&[b't'][..], &id.0.to_be_bytes()].concat();
+    let key = [&b"t"[..], &id.0.to_be_bytes()].concat();
     let uid = u128::from(id.0).to_be_bytes();
     let value = [
         &[2, 0][..],

@@ -1,10 +1,5 @@
 //! The commands of `holdfastctl` for operators, on Holdfast and on a real etcd, beside etcdctl.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod cert;
 mod check_perf;
 mod locks;

@@ -54,7 +54,7 @@ pub(crate) fn pack(file: &[u8]) -> Vec<u8> {
     let transaction = |page: &&[u8]| page[CHECKSUM - 8];
     let meta = file.chunks(PAGE_BYTES).take(2).max_by_key(transaction);
     let mut input = vec![1, meta.expect("a meta page")[ROOT]];
-    for page in file.chunks_exact(PAGE_BYTES).skip(2) {
+    for page in file.as_chunks::<PAGE_BYTES>().0.iter().skip(2) {
         let length = page
             .iter()
             .rposition(|byte| *byte != 0)

@@ -201,7 +201,6 @@ impl World {
         outcome
     }
 
-    #[expect(clippy::print_stdout, reason = "the trace is for a terminal")]
     pub(super) fn trace(&self, side: usize, text: impl FnOnce() -> String) {
         if self.traces && self.violation.borrow().is_none() {
             let phases = [0, 1].map(|side| self.last_move(side).map(|last| last.phase));

@@ -4,12 +4,7 @@
 //! [clients] [tls]`. The binary can be etcd or Holdfast. Prints each gap, then the median and the
 //! maximum, in milliseconds.
 
-#![expect(clippy::print_stdout, reason = "a program for the command line")]
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a measurement that fails has no result"
-)]
+#![expect(clippy::panic, reason = "a measurement that fails has no result")]
 
 use holdfast_harness::cluster::{Cluster, ClusterOptions, Stop, failover_gap};
 use std::{env, time::Duration};

@@ -13,11 +13,7 @@
 //! * `power-cut [seed]`: after the program has exited, keeps only synced data and a random part of
 //!   the rest.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a wrong command line has no result"
-)]
+#![expect(clippy::panic, reason = "a wrong command line has no result")]
 
 use holdfast_harness::fault_disk::{Fault, FaultDisk};
 use std::{env, os::unix::process::CommandExt, path::Path, process::Command, time::Duration};

@@ -49,9 +49,9 @@ pub fn holdfastctl() -> PathBuf {
 fn built_programs() -> &'static Path {
     static FOLDER: OnceLock<Option<PathBuf>> = OnceLock::new();
     let build = || {
-        // This is target/<profile>/deps/<test>.
+        // This is target/<profile>/build/<package>/<hash>/out/<test>.
         let test = env::current_exe().ok()?;
-        let folder = test.parent()?.parent()?;
+        let folder = test.ancestors().nth(5)?;
         let profile = folder.file_name().filter(|name| *name != "debug");
         let mut cargo = Command::new(env!("CARGO"));
         // Some build scripts run again if they see the variables that cargo sets for a test.

@@ -22,11 +22,12 @@
 //! * [`checker::Load`] sends requests while a test injects faults, and checks the responses.
 
 #![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
     clippy::panic,
     reason = "test code: a panic is the report of a failure"
 )]
+
+// Only `.cargo/protoc` uses this dependency. The line keeps cargo from reporting it as unused.
+use protoc as _;
 
 mod anything;
 #[cfg(all(feature = "all", target_os = "linux"))]

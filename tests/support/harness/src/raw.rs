@@ -105,35 +105,59 @@ impl Raw {
 
     unary!(
         /// KV.Range.
-        range, kv.range, pb::RangeRequest, pb::RangeResponse
+        range,
+        kv.range,
+        pb::RangeRequest,
+        pb::RangeResponse
     );
     unary!(
         /// KV.Put.
-        put, kv.put, pb::PutRequest, pb::PutResponse
+        put,
+        kv.put,
+        pb::PutRequest,
+        pb::PutResponse
     );
     unary!(
         /// KV.DeleteRange.
-        delete, kv.delete_range, pb::DeleteRangeRequest, pb::DeleteRangeResponse
+        delete,
+        kv.delete_range,
+        pb::DeleteRangeRequest,
+        pb::DeleteRangeResponse
     );
     unary!(
         /// KV.Txn.
-        txn, kv.txn, pb::TxnRequest, pb::TxnResponse
+        txn,
+        kv.txn,
+        pb::TxnRequest,
+        pb::TxnResponse
     );
     unary!(
         /// KV.Compact with every option.
-        compaction, kv.compact, pb::CompactionRequest, pb::CompactionResponse
+        compaction,
+        kv.compact,
+        pb::CompactionRequest,
+        pb::CompactionResponse
     );
     unary!(
         /// Lease.LeaseGrant.
-        grant, lease.lease_grant, pb::LeaseGrantRequest, pb::LeaseGrantResponse
+        grant,
+        lease.lease_grant,
+        pb::LeaseGrantRequest,
+        pb::LeaseGrantResponse
     );
     unary!(
         /// Lease.LeaseTimeToLive.
-        time_to_live, lease.lease_time_to_live, pb::LeaseTimeToLiveRequest, pb::LeaseTimeToLiveResponse
+        time_to_live,
+        lease.lease_time_to_live,
+        pb::LeaseTimeToLiveRequest,
+        pb::LeaseTimeToLiveResponse
     );
     unary!(
         /// Maintenance.Alarm.
-        alarm, maintenance.alarm, pb::AlarmRequest, pb::AlarmResponse
+        alarm,
+        maintenance.alarm,
+        pb::AlarmRequest,
+        pb::AlarmResponse
     );
 
     /// Opens a KV.RangeStream.

@@ -31,73 +31,121 @@ impl Raw {
 
     unary!(
         /// Auth.AuthEnable with its request.
-        enable_call, auth.auth_enable, pb::AuthEnableRequest, pb::AuthEnableResponse
+        enable_call,
+        auth.auth_enable,
+        pb::AuthEnableRequest,
+        pb::AuthEnableResponse
     );
     unary!(
         /// Auth.AuthDisable with its request.
-        disable_call, auth.auth_disable, pb::AuthDisableRequest, pb::AuthDisableResponse
+        disable_call,
+        auth.auth_disable,
+        pb::AuthDisableRequest,
+        pb::AuthDisableResponse
     );
     unary!(
         /// Auth.AuthStatus with its request.
-        auth_status_call, auth.auth_status, pb::AuthStatusRequest, pb::AuthStatusResponse
+        auth_status_call,
+        auth.auth_status,
+        pb::AuthStatusRequest,
+        pb::AuthStatusResponse
     );
     unary!(
         /// Auth.Authenticate with its request.
-        authenticate_call, auth.authenticate, pb::AuthenticateRequest, pb::AuthenticateResponse
+        authenticate_call,
+        auth.authenticate,
+        pb::AuthenticateRequest,
+        pb::AuthenticateResponse
     );
     unary!(
         /// Auth.UserAdd with every option.
-        user_add_call, auth.user_add, pb::AuthUserAddRequest, pb::AuthUserAddResponse
+        user_add_call,
+        auth.user_add,
+        pb::AuthUserAddRequest,
+        pb::AuthUserAddResponse
     );
     unary!(
         /// Auth.UserGet with its request.
-        user_get_call, auth.user_get, pb::AuthUserGetRequest, pb::AuthUserGetResponse
+        user_get_call,
+        auth.user_get,
+        pb::AuthUserGetRequest,
+        pb::AuthUserGetResponse
     );
     unary!(
         /// Auth.UserList with its request.
-        user_list_call, auth.user_list, pb::AuthUserListRequest, pb::AuthUserListResponse
+        user_list_call,
+        auth.user_list,
+        pb::AuthUserListRequest,
+        pb::AuthUserListResponse
     );
     unary!(
         /// Auth.UserDelete with its request.
-        user_delete_call, auth.user_delete, pb::AuthUserDeleteRequest, pb::AuthUserDeleteResponse
+        user_delete_call,
+        auth.user_delete,
+        pb::AuthUserDeleteRequest,
+        pb::AuthUserDeleteResponse
     );
     unary!(
         /// Auth.UserChangePassword with every option.
-        change_password_call, auth.user_change_password, pb::AuthUserChangePasswordRequest,
+        change_password_call,
+        auth.user_change_password,
+        pb::AuthUserChangePasswordRequest,
         pb::AuthUserChangePasswordResponse
     );
     unary!(
         /// Auth.UserGrantRole with its request.
-        user_grant_role_call, auth.user_grant_role, pb::AuthUserGrantRoleRequest, pb::AuthUserGrantRoleResponse
+        user_grant_role_call,
+        auth.user_grant_role,
+        pb::AuthUserGrantRoleRequest,
+        pb::AuthUserGrantRoleResponse
     );
     unary!(
         /// Auth.UserRevokeRole with its request.
-        user_revoke_role_call, auth.user_revoke_role, pb::AuthUserRevokeRoleRequest, pb::AuthUserRevokeRoleResponse
+        user_revoke_role_call,
+        auth.user_revoke_role,
+        pb::AuthUserRevokeRoleRequest,
+        pb::AuthUserRevokeRoleResponse
     );
     unary!(
         /// Auth.RoleAdd with its request.
-        role_add_call, auth.role_add, pb::AuthRoleAddRequest, pb::AuthRoleAddResponse
+        role_add_call,
+        auth.role_add,
+        pb::AuthRoleAddRequest,
+        pb::AuthRoleAddResponse
     );
     unary!(
         /// Auth.RoleGet with its request.
-        role_get_call, auth.role_get, pb::AuthRoleGetRequest, pb::AuthRoleGetResponse
+        role_get_call,
+        auth.role_get,
+        pb::AuthRoleGetRequest,
+        pb::AuthRoleGetResponse
     );
     unary!(
         /// Auth.RoleList with its request.
-        role_list_call, auth.role_list, pb::AuthRoleListRequest, pb::AuthRoleListResponse
+        role_list_call,
+        auth.role_list,
+        pb::AuthRoleListRequest,
+        pb::AuthRoleListResponse
     );
     unary!(
         /// Auth.RoleDelete with its request.
-        role_delete_call, auth.role_delete, pb::AuthRoleDeleteRequest, pb::AuthRoleDeleteResponse
+        role_delete_call,
+        auth.role_delete,
+        pb::AuthRoleDeleteRequest,
+        pb::AuthRoleDeleteResponse
     );
     unary!(
         /// Auth.RoleGrantPermission with every option.
-        role_grant_call, auth.role_grant_permission, pb::AuthRoleGrantPermissionRequest,
+        role_grant_call,
+        auth.role_grant_permission,
+        pb::AuthRoleGrantPermissionRequest,
         pb::AuthRoleGrantPermissionResponse
     );
     unary!(
         /// Auth.RoleRevokePermission with any bytes.
-        role_revoke_call, auth.role_revoke_permission, pb::AuthRoleRevokePermissionRequest,
+        role_revoke_call,
+        auth.role_revoke_permission,
+        pb::AuthRoleRevokePermissionRequest,
         pb::AuthRoleRevokePermissionResponse
     );
 

@@ -3,11 +3,6 @@
 //! It applies commands one after the other, and keeps every row ever written. It uses the product's
 //! types of requests and responses, but none of the code that executes or authorizes them.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test code: a panic is the report of a failure"
-)]
-
 mod auth;
 mod permission;
 

@@ -1,8 +1,6 @@
 //! `cargo xtask` runs the tests of tiers 2 and 3, and installs the programs that they need.
 //! CONTRIBUTING.md, "Build and test", describes the tiers.
 
-#![expect(clippy::print_stdout, reason = "a program for the command line")]
-
 mod nextest;
 mod packages;
 mod previous_release;

@@ -63,7 +63,7 @@ impl<'a> Frame<'a> {
 
     /// The names and values of a `SETTINGS` frame.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (u32, u32)> {
-        let entries = self.payload.chunks_exact(6);
+        let entries = self.payload.as_chunks::<6>().0.iter();
         entries.map(|entry| (number(entry) >> 16, number(&entry[2..])))
     }
 }

@@ -48,7 +48,11 @@ struct Numbers;
 
 impl Admission for Numbers {
     fn check(&self, _from: u64, data: &Bytes) -> Result<(), String> {
-        let mut numbers = data.chunks_exact(4).map(|chunk| chunk[3] >> 4 & 3);
+        let mut numbers = data
+            .as_chunks::<4>()
+            .0
+            .iter()
+            .map(|chunk| chunk[3] >> 4 & 3);
         if data.len().is_multiple_of(4) && numbers.all(|kind| kind == 0) {
             Ok(())
         } else {
@@ -72,8 +76,8 @@ impl StateMachine for Machine {
     ) -> Result<u64, String> {
         assert!(position.index > self.state.position.index, "applied twice");
         assert!(position.term >= self.state.position.term);
-        for chunk in data.chunks_exact(4) {
-            let number = u32::from_le_bytes(chunk.try_into().expect("four bytes"));
+        for chunk in data.as_chunks().0 {
+            let number = u32::from_le_bytes(*chunk);
             outcomes.push(number);
             let members = &mut self.state.members;
             let id = u64::from(number & 7);

@@ -12,27 +12,45 @@ use tonic::Status;
 impl Raw {
     unary!(
         /// Cluster.MemberAdd.
-        member_add_call, cluster.member_add, pb::MemberAddRequest, pb::MemberAddResponse
+        member_add_call,
+        cluster.member_add,
+        pb::MemberAddRequest,
+        pb::MemberAddResponse
     );
     unary!(
         /// Cluster.MemberRemove.
-        member_remove_call, cluster.member_remove, pb::MemberRemoveRequest, pb::MemberRemoveResponse
+        member_remove_call,
+        cluster.member_remove,
+        pb::MemberRemoveRequest,
+        pb::MemberRemoveResponse
     );
     unary!(
         /// Cluster.MemberUpdate.
-        member_update_call, cluster.member_update, pb::MemberUpdateRequest, pb::MemberUpdateResponse
+        member_update_call,
+        cluster.member_update,
+        pb::MemberUpdateRequest,
+        pb::MemberUpdateResponse
     );
     unary!(
         /// Cluster.MemberPromote.
-        member_promote_call, cluster.member_promote, pb::MemberPromoteRequest, pb::MemberPromoteResponse
+        member_promote_call,
+        cluster.member_promote,
+        pb::MemberPromoteRequest,
+        pb::MemberPromoteResponse
     );
     unary!(
         /// Cluster.MemberList.
-        member_list_call, cluster.member_list, pb::MemberListRequest, pb::MemberListResponse
+        member_list_call,
+        cluster.member_list,
+        pb::MemberListRequest,
+        pb::MemberListResponse
     );
     unary!(
         /// Maintenance.MoveLeader.
-        move_leader_call, maintenance.move_leader, pb::MoveLeaderRequest, pb::MoveLeaderResponse
+        move_leader_call,
+        maintenance.move_leader,
+        pb::MoveLeaderRequest,
+        pb::MoveLeaderResponse
     );
 
     /// Adds a member at these URLs.
