@@ -78,7 +78,9 @@ fn google(
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_client_options(variables.client_options(&[GoogleConfigKey::BaseUrl])?)
         .with_http_connector(RefusalConnector)
-        .with_retry(retry_config());
+        .with_retry(retry_config())
+        // Objects are deleted one at a time, and batches need a second API.
+        .with_disable_bulk_delete(true);
     for (_, key, value) in variables.known() {
         builder = builder.with_config(key, value);
     }
