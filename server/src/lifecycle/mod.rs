@@ -1,5 +1,6 @@
 //! Startup, serving and graceful shutdown of a node.
 
+mod allocator;
 pub(crate) mod clock_watch;
 mod core_threads;
 pub(crate) mod exit_code;
@@ -177,6 +178,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         quick_start.write_variable_files();
     }
     sandbox::enter(&config, quick_start.as_ref().map(|quick| &*quick.directory))?;
+    allocator::prepare().map_err(|error| format!("cannot restart jemalloc's thread: {error}"))?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
     let (rejection_tx, rejection_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::while_waiting(&config)?;

@@ -28,8 +28,6 @@ pub(super) fn enter(config: &Config, quick_start: Option<&Path>) -> Result<(), A
     let landlock_abi = kernel::restrict(ruleset, &rules).map_err(|error| {
         format!("cannot enter the sandbox: {error}; --sandbox=false starts without it")
     })?;
-    restart_allocator_thread()
-        .map_err(|error| format!("cannot restart jemalloc's thread in the sandbox: {error}"))?;
     holdfast_runtime::logs::explain_permission_errors(
         "if the file's permissions are right, the sandbox refused it: restart, or see --sandbox-readable-paths and --sandbox-writable-paths",
     );
@@ -57,18 +55,6 @@ pub(super) fn check_inputs(config: &Config) -> Result<(), String> {
 
 #[cfg(not(target_os = "linux"))]
 pub(super) fn check_inputs(_: &Config) -> Result<(), String> {
-    Ok(())
-}
-
-/// Restarts jemalloc's background thread. It was started before `main`, and only a new thread
-/// inherits the sandbox.
-#[cfg(target_os = "linux")]
-fn restart_allocator_thread() -> tikv_jemalloc_ctl::Result<()> {
-    use tikv_jemalloc_ctl::background_thread;
-    if background_thread::read() == Ok(true) {
-        background_thread::write(false)?;
-        background_thread::write(true)?;
-    }
     Ok(())
 }
 
