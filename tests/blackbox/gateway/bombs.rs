@@ -37,8 +37,8 @@ async fn withstands(cases: &[(&str, Vec<u8>, &[u16])]) {
             assert_eq!(result.is_ok(), response.status == 200, "{what}");
         }
     }
-    // A million empty operations take 140 MiB once they are decoded, also over gRPC. If the allocator
-    // kept the freed lists, they would add up to 210 MiB or more.
+    // A million empty operations take 140 MiB once they are decoded, also over gRPC. If the
+    // allocator kept the freed lists, they would add up to 210 MiB or more.
     memory.assert_growth_below(200 * MIB);
     client.ok("kv/put", &pair("still", "served")).await;
 }
