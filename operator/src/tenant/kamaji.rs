@@ -98,27 +98,30 @@ pub(super) async fn raise_revision(
 }
 
 /// Makes the DataStore and its Secret exist, or removes them. Returns the time until the next
-/// renewal of the Secret.
+/// renewal of the Secret, and why the DataStore could not be created or removed.
+///
+/// # Errors
+/// If the Secret may be outdated. The CA that it had must then stay trusted.
 pub(super) async fn converge(
     fleet: &Fleet,
     binding: &mut Binding,
     is_wanted: bool,
-) -> Result<Duration> {
+) -> Result<(Duration, Option<Error>)> {
     if !is_wanted && !binding.has_data_store {
-        return Ok(Duration::MAX);
+        return Ok((Duration::MAX, None));
     }
     // Recorded first, so that the DataStore is cleaned up even after an interruption.
     binding.has_data_store = true;
     fleet.save(binding).await?;
     // A DataStore that is no longer wanted may still be in use.
     let renew_in = ensure_secret(fleet, binding).await?;
-    if is_wanted {
-        ensure_data_store(&fleet.context, binding).await?;
+    let data_store = if is_wanted {
+        ensure_data_store(&fleet.context, binding).await
     } else {
-        delete_data_store(&fleet.context, binding, None).await?;
-        fleet.save(binding).await?;
-    }
-    Ok(renew_in)
+        delete_data_store(&fleet.context, binding, None).await
+    };
+    fleet.save(binding).await?;
+    Ok((renew_in, data_store.err()))
 }
 
 /// Creates or renews the DataStore's Secret. Returns the time until the next renewal.

@@ -216,11 +216,9 @@ async fn serve(
     if is_for_kamaji && is_ca_trusted && !binding.has_data_store && !is_moving {
         kamaji::raise_revision(fleet, binding, &mut record).await?;
     }
-    let mut renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
-    match kamaji::converge(fleet, binding, is_for_kamaji).await {
-        Ok(due_in) => renew_in = renew_in.min(due_in),
-        Err(error) => refusal = Some(error),
-    }
+    let renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
+    let (due_in, data_store_error) = kamaji::converge(fleet, binding, is_for_kamaji).await?;
+    let (renew_in, refusal) = (renew_in.min(due_in), data_store_error.or(refusal));
     status.client_ca_generations = match is_ca_trusted {
         true => {
             client_ca::retire(fleet, binding, client_ca, &mut record).await?;

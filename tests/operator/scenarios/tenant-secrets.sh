@@ -40,6 +40,17 @@ install_kamaji_crds
 await_tenant kamaji
 as kamaji tenant get -w json | jq -e '.limits["auto-compaction-seconds"] == 900'
 field .spec.exclusive datastore/tenant--apps--kamaji
+
+# The old CA stays until the DataStore's Secret has the new one.
+cp -r kamaji old
+k patch "$(k get secrets -l holdfast.io/kamaji -o name)" -p '{"immutable": true}'
+change 'clientCA: {generation: 2, minGeneration: 2}' tenant kamaji -n apps
+reports KubernetesRequestFailed tenant kamaji -n apps
+as old get owner
+k delete secrets -l holdfast.io/kamaji
+await_tenant kamaji
+eventually refuses 'server does not trust the CA' as old get owner
+
 k -n apps delete tenant kamaji
 refuses NotFound k get datastore/tenant--apps--kamaji
 
