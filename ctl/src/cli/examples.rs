@@ -77,7 +77,7 @@ token-key rotate --overlap 10m
 encryption status
 encryption rotate
 profile upgrade --check
-snapshot save backup.db
+snapshot save backup.db --endpoints https://n1.example:2379
 restore tenant acme acme.db
 restore tenant acme --at 2027-01-31T12:00:00Z \
     --backup-url s3://bucket/prefix --backup-key-file certs/backup.key
