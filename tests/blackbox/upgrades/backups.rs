@@ -12,7 +12,7 @@ use holdfast_harness::{
     wire::{everything, put},
 };
 use holdfast_storage::level::{TEST_LEVEL, first_release};
-use std::{fs, process::Command};
+use std::{fs, process::Command, time::Instant};
 
 /// The archive, the snapshots and the backup key of one cluster.
 pub(super) struct Backups(Site);
@@ -38,30 +38,39 @@ impl Backups {
             .fold(options, ClusterOptions::flag)
     }
 
-    /// Waits until the release that all members run can restore the present second. The new
+    /// Waits until `release` can restore a second that begins after this call, and returns it.
+    async fn covered_second(&self, release: Release) -> String {
+        let started_at = Instant::now();
+        eventually(3 * PATIENCE, "the archive has a new second", async || {
+            // Halfway between the start of this wait and now. A fixed second could lie before the
+            // first full backups of a new leader, and would then never be covered.
+            let offset = format!("{} seconds", 1 - started_at.elapsed().as_secs() as i64 / 2);
+            let date = outcome(Command::new("date").args(["-ud", &offset, "+%FT%TZ"])).unwrap();
+            let verify = format!("backup verify {} --at={}", self.archive(), date.trim());
+            release.run(&verify).ok().map(|_| date.trim().to_owned())
+        })
+        .await
+    }
+
+    /// Waits until the release that all members run can restore the present state. The new
     /// release must not take its own backups for the newest, if they are not.
     pub(super) async fn wait_restorable(&self, release: Release) {
-        let date = outcome(Command::new("date").args(["-ud", "1 second", "+%FT%TZ"])).unwrap();
-        let verify = format!("backup verify {}", self.archive());
-        let is_covered = async || release.run(&format!("{verify} --at={date}")).ok();
-        eventually(3 * PATIENCE, "the archive has that second", is_covered).await;
+        self.covered_second(release).await;
         if !release.is_this_build() {
+            let verify = format!("backup verify {}", self.archive());
             assert_fails(New.run(&verify), "those of Holdfast 0.2.0");
         }
     }
 
-    /// Saves a snapshot, and waits until the archive has the same state. Returns the commands that
-    /// restore both.
+    /// Waits until the archive has the present state, and saves a snapshot. Returns the commands
+    /// that restore both.
     pub(super) async fn of(&self, cluster: &Cluster) -> [String; 2] {
-        let date = outcome(Command::new("date").args(["-ud", "1 second", "+%FT%TZ"])).unwrap();
-        let file = self.0.path(date.trim()).display().to_string();
+        let second = self.covered_second(New).await;
+        let file = self.0.path(&second).display().to_string();
         ctl(cluster, &[0], &format!("snapshot save {file}")).unwrap();
-        let flags = format!("{} --at={}", self.archive(), date.trim());
-        let is_covered = async || New.run(&format!("backup verify {flags}")).ok();
-        eventually(3 * PATIENCE, "the archive has that second", is_covered).await;
         [
             format!("snapshot restore {file} {}", self.0.backup_key()),
-            format!("restore cluster {flags}"),
+            format!("restore cluster {} --at={second}", self.archive()),
         ]
     }
 }
