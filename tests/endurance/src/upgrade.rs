@@ -71,6 +71,9 @@ async fn roll_out(
         if position > 0 {
             pause(world, MIXED_SHARE, random).await;
         }
+        // A new member of 0.2.0 has format level 1 until it has caught up with the others. This
+        // release refuses such a directory, so a replacement must end first.
+        let redundancy = cluster.redundancy.lock().await;
         let control = member.control.lock().await;
         // After a kill, one release replays the log that the other has written.
         let signal = if random.random() {
@@ -81,7 +84,7 @@ async fn roll_out(
         member.stop(signal).await;
         member.install(release);
         member.start()?;
-        drop(control);
+        drop((control, redundancy));
         retry(|| member.page("/readyz")).await?;
     }
     Ok(())
