@@ -226,13 +226,10 @@ async fn unlimited_ranges_of_a_hundred_thousand_keys_use_bounded_memory() {
     let before = rss_bytes(server.pid());
     let mut size = 0;
     for _ in 0..3 {
-        let response = within(
-            Duration::from_secs(60),
-            "the range",
-            raw.range(everything()),
-        )
-        .await
-        .unwrap();
+        // `Raw::range` has a shorter timeout of its own.
+        let mut kv = raw.kv.clone();
+        let response = within(Duration::from_secs(60), "the range", kv.range(everything())).await;
+        let response = response.unwrap().into_inner();
         assert_eq!(
             (response.kvs.len(), response.count, response.more),
             (KEYS, KEYS as i64, false)
