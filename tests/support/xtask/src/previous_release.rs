@@ -7,7 +7,7 @@ use crate::{
 use std::{env, fs, path::PathBuf};
 
 const PREVIOUS: &str = "HOLDFAST_PREVIOUS_BIN";
-/// Names the commit of the latest release.
+/// Names the commit of the release from which the tests upgrade.
 const COMMIT_FILE: &str = "tests/previous-release";
 /// The server is last, because its file shows that all were built.
 const PROGRAMS: [&str; 3] = ["holdfastctl", "holdfast-operator", "holdfast"];
