@@ -66,8 +66,8 @@ const INLINE_COMMANDS: usize = 16;
 /// How long shutdown waits for the last audit records.
 pub(crate) const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Long-term share of CPU time for password hashing: about ten logins per second on two cores,
-/// after a burst of about 250.
+/// Long-term share of CPU time for password hashing. On two cores, that is ten logins per second if
+/// a hash takes 12 ms, and three on a slow virtual machine, where it takes 35 ms.
 const HASHING_SHARE: f64 = 0.06;
 
 /// A node, and the objects that must live as long as it does.

@@ -5,6 +5,9 @@
 //! with `HOLDFAST_FULL=1` for ten minutes with more clients. With
 //! `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test runs on a real etcd (3.6 or later),
 //! and its report is printed but not checked.
+//!
+//! It needs two free cores. After a restart of all members, each of them hashes the passwords
+//! again, and a client gives up its lease if its login takes too long.
 
 use holdfast_harness::{
     Kind, Log, PATIENCE, Raw,

@@ -68,8 +68,8 @@ pub(super) struct PoolLimits {
     pub(super) share: f64,
 }
 
-/// CPU time that a thread may use at once after being idle: about 250 logins. After a restart, all
-/// clients log in at once and must renew their leases.
+/// CPU time that a thread may use at once after being idle: 250 hashes of 12 ms, or 85 of 35 ms.
+/// After a restart, all clients log in at once and must renew their leases.
 pub(super) const CPU_BURST: Duration = Duration::from_secs(3);
 
 /// Token bucket for the CPU time of a thread.

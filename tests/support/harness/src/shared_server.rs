@@ -3,7 +3,7 @@
 use crate::{AuthServer, Raw, Server, ServerOptions};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// A server gets no further tenants after this many. It hashes about 250 passwords at full speed,
+/// A server gets no further tenants after this many. It hashes up to 250 passwords at full speed,
 /// and then only ten a second, for which the later tests would wait.
 const TENANTS_MAX: usize = 16;
 
