@@ -7,6 +7,7 @@ pub mod codec;
 pub mod diagnostics;
 pub mod files;
 pub mod go_syntax;
+pub mod input;
 pub mod logs;
 pub mod metrics;
 pub mod shares;

@@ -85,6 +85,9 @@ const OWNERS: &[&str] = &[
     "tokio-rustls: certs",
     "rcgen: certs doubles",
     "x509-parser: certs doubles",
+    // A second reader of text or PEM could drop a block, or quote a key in its error.
+    "encoding_rs: runtime",
+    "pem: runtime",
     // Each of these can be replaced in one place.
     "fjall: storage",
     "lsm-tree: storage",
