@@ -11,7 +11,8 @@ use x509_parser::{
 use crate::serial::IssuerAndSerial;
 use crate::{
     error::{TlsError, Warning},
-    key_material::{certificates, check_validity, parse, printable, system_time},
+    key_material::{check_validity, parse, printable, system_time},
+    pem_file::certificates,
     provider::sha256,
     source_file::SourceFile,
 };

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_runtime::input::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_RSA_SHA256, PublicKeyData,
@@ -22,8 +23,9 @@ use crate::{
     identity::LeafNames,
     issue::{Issued, LeafRequest, YEAR, generate, issue, new_key, pair_paths, set_validity},
     issue_time::{self, BACKDATE},
-    key_material::{certificates, is_signed_by, parse, private_key, system_time, unix_time},
+    key_material::{is_signed_by, parse, system_time, unix_time},
     named_user::plain_common_name,
+    pem_file::{certificates, private_key},
     provider::{provider, sha256},
     serial::IssuerAndSerial,
     source_file::{FileKind, SourceFile},
@@ -188,9 +190,7 @@ impl Ca {
         // PKCS #8 is a sequence of the version, the algorithm, and the key in PKCS #1 (RFC 5208).
         let (_, info) = x509_parser::der_parser::parse_der(self.key.serialized_der()).ok()?;
         let key = info.as_sequence().ok()?.get(2)?.as_slice().ok()?;
-        let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        let block = pem::Pem::new("RSA PRIVATE KEY", key);
-        Some(pem::encode_config(&block, format))
+        Some(pem::encode("RSA PRIVATE KEY", key))
     }
 
     /// The CA's own certificate and key, which are stored like those that it issues.

@@ -3,7 +3,8 @@
 
 use std::time::SystemTime;
 
-use rustls_pki_types::{CertificateDer, TrustAnchor, pem::PemObject};
+use holdfast_runtime::input::pem;
+use rustls_pki_types::{CertificateDer, TrustAnchor};
 use x509_parser::{
     asn1_rs::Any,
     prelude::{FromDer, X509Certificate, X509Version},
@@ -15,7 +16,8 @@ use crate::{
     anchors::{is_ca, key_hash},
     error::utc,
     identity::CertificateIdentity,
-    key_material::{parse, pem_reason, printable, system_time},
+    key_material::{parse, printable, system_time},
+    pem_file::{CERTIFICATE, labelled},
     provider::provider,
 };
 
@@ -118,10 +120,8 @@ impl CaCertificate {
                 limit_bytes: MAX_INPUT_BYTES,
             });
         }
-        let mut found = CertificateDer::pem_slice_iter(input)
-            .take(MAX_CAS + 1)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| CaError::Pem(pem_reason(&error)))?;
+        let found = labelled(input, CERTIFICATE).map_err(CaError::Pem)?;
+        let mut found = Vec::from_iter(found.into_iter().map(CertificateDer::from));
         // Every DER certificate begins with the tag of a sequence.
         if found.is_empty() && input.first() == Some(&0x30) {
             found.push(CertificateDer::from(input));
@@ -158,8 +158,7 @@ impl CaCertificate {
 
 /// A certificate in PEM.
 pub fn certificate_pem(der: &[u8]) -> String {
-    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    pem::encode_config(&pem::Pem::new("CERTIFICATE", der), config)
+    pem::encode(CERTIFICATE, der)
 }
 
 /// Makes the checks that do not depend on the time.

@@ -7,13 +7,14 @@ use std::{
     time::SystemTime,
 };
 
+use holdfast_runtime::input::pem;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     SupportedProtocolVersion,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+        verify_server_cert_signed_by_trust_anchor,
     },
     crypto::{
         CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
@@ -22,16 +23,19 @@ use rustls::{
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::anchors::Anchors;
 use crate::error::{CertRejection, TlsError, Warning, tls_error};
+use crate::host_name::verify_host;
 use crate::issue::Issued;
 use crate::key_material::{self, Side, may_sign};
+use crate::pem_file::certificates;
 use crate::provider::provider;
 use crate::settings::{ClientTlsSettings, TlsVersion};
 use crate::source_file::{FileKind, SourceFile};
+use crate::webpki_limits::{WebpkiLimit, webpki_error};
 
 /// A TLS connection to a server over `T`.
 pub type ClientStream<T> = tokio_rustls::client::TlsStream<T>;
@@ -271,6 +275,9 @@ fn explain(error: &rustls::Error) -> String {
             "the server's certificate was not issued by a trusted CA (wrong or missing CA file?)"
                 .to_owned()
         }
+        E::InvalidCertificate(reason @ C::Other(_)) => {
+            CertRejection::from_rustls(reason).to_string()
+        }
         E::InvalidMessage(M::InvalidContentType | M::UnknownProtocolVersion) => {
             "the server does not speak TLS on this port (https:// instead of http://?)".to_owned()
         }
@@ -311,7 +318,7 @@ fn verifier_of_file(
         .filter(|(_, details)| details.non_ca_der.is_none());
     Ok(verifier_of(
         cas.map(|(anchor, _)| anchor).collect(),
-        key_material::certificates(file, "PEM CA certificate")?,
+        certificates(file, "PEM CA certificate")?,
     ))
 }
 
@@ -357,7 +364,7 @@ fn verify_pinned(
     if !usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth)) {
         return Err(CertificateError::InvalidPurpose.into());
     }
-    verify_server_name(&ParsedCertificate::try_from(der)?, name)?;
+    verify_host(der, name)?;
     Ok(ServerCertVerified::assertion())
 }
 
@@ -378,15 +385,19 @@ impl ServerCertVerifier for ServerVerifier {
             .filter(|cert| may_sign(cert) != Some(false))
             .cloned()
             .collect();
-        let cert = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &cert,
-            &self.roots,
-            &signing,
-            now,
-            self.algorithms.all,
-        )?;
-        verify_server_name(&cert, server_name)?;
+        let verified = ParsedCertificate::try_from(end_entity).and_then(|cert| {
+            let algorithms = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&cert, &self.roots, &signing, now, algorithms)
+        });
+        if let Err(rustls::Error::InvalidCertificate(error)) = &verified
+            && let Some(error) = webpki_error(error)
+            && let Some(limit) =
+                WebpkiLimit::of_path(error, end_entity, &signing, &self.roots.roots)
+        {
+            return Err(CertRejection::Unsupported(limit).into_rustls(now));
+        }
+        verified?;
+        verify_host(end_entity, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -431,7 +442,11 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     };
     let file = SourceFile::read(&path, FileKind::CaBundle)?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&file.bytes).flatten());
+    let blocks = pem::blocks(&file.bytes).map_err(|error| TlsError::Pem {
+        path: path.clone(),
+        reason: error.to_string(),
+    })?;
+    roots.add_parsable_certificates(blocks.iter().map(|block| block.contents().into()));
     if roots.is_empty() {
         return Err(TlsError::Missing {
             path,
@@ -521,7 +536,9 @@ mod tests {
             let pem = ca.issue(&leaf).unwrap().cert_pem;
             let file = SourceFile::in_memory("CAs", if is_pinned { &pem } else { ca.cert_pem() });
             let verifier = verifier_of_file(&file, SystemTime::now(), &mut Vec::new()).unwrap();
-            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            let der = certificates(&SourceFile::in_memory("", &pem), "")
+                .unwrap()
+                .remove(0);
             let name = server_name(host).unwrap();
             verifier.verify_server_cert(&der, &[], &name, &[], UnixTime::now())
         };

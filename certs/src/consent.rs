@@ -14,7 +14,9 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use crate::pem_file::{CERTIFICATE, labelled};
+use crate::webpki_limits::WebpkiLimit;
+use rustls_pki_types::CertificateDer;
 use webpki::KeyUsage;
 
 use crate::ca::{Ca, read_key, verify_issued_by};
@@ -177,8 +179,9 @@ impl Consent {
         if proof_pem.len() > MAX_INPUT_BYTES {
             return Err(ProofError::Unreadable);
         }
-        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(proof_pem.as_bytes()).collect();
-        let all = all.map_err(|_| ProofError::Unreadable)?;
+        let all =
+            labelled(proof_pem.as_bytes(), CERTIFICATE).map_err(|_| ProofError::Unreadable)?;
+        let all = Vec::from_iter(all.into_iter().map(CertificateDer::from));
         let common_name = self.common_name();
         let name_of = |der: &CertificateDer<'_>| LeafNames::parse(der).ok()?.common_name;
         let proofs = all
@@ -192,7 +195,15 @@ impl Consent {
         let issuer = CertificateDer::from(ca.der.as_slice());
         for proof in proofs.take(MAX_CAS) {
             let verified = verify_issued_by(proof, &issuer, KeyUsage::client_auth(), now);
-            match verified.map_err(|error| CertRejection::from_webpki(&error)) {
+            let anchor = webpki::anchor_from_trusted_cert(&issuer).ok();
+            let rejection = |error| {
+                let limit = WebpkiLimit::of_path(&error, proof, &[], anchor.as_slice());
+                limit.map_or_else(
+                    || CertRejection::from_webpki(&error),
+                    CertRejection::Unsupported,
+                )
+            };
+            match verified.map_err(rejection) {
                 Ok(()) => return Ok(()),
                 // This proof may be that of another CA in the same registration.
                 Err(CertRejection::UnknownIssuer | CertRejection::BadSignature) => {}

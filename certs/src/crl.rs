@@ -1,33 +1,32 @@
 //! Certificate revocation lists.
 //!
 //! A list belongs to the key that signed it, not to the name of its issuer: a new CA often has the
-//! name of the previous one. Each signature is verified once for each key that may have made it,
-//! since that takes as long as reading the whole list. A certificate is then looked up by its
-//! serial number.
+//! name of the previous one, and cfssl encodes a name differently in a list than in a certificate.
+//! Each signature is verified once for each key that may have made it, since that takes as long as
+//! reading the whole list. A certificate is then looked up by its serial number.
 
-use std::{collections::HashSet, path::Path, time::SystemTime};
+use std::{collections::HashSet, time::SystemTime};
 
 use parking_lot::Mutex;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls_pki_types::{CertificateRevocationListDer, UnixTime, pem::PemObject};
+use rustls_pki_types::UnixTime;
 use webpki::{BorrowedCertRevocationList, Cert, CertRevocationList};
 use x509_parser::{
-    asn1_rs::Any,
     extensions::{DistributionPointName, GeneralName, IssuingDistributionPoint, ParsedExtension},
-    prelude::{CertificateRevocationList, FromDer, ReasonCode},
+    prelude::{CertificateRevocationList, FromDer},
 };
 
-use crate::anchors::{AnchorDetails, key_hash};
+use crate::anchors::{AnchorDetails, KeyHash, key_hash};
+use crate::crl_file::{NOT_DER, bad_crl, is_signed_by, split_lists};
 use crate::error::{TlsError, Warning};
-use crate::key_material::{parse, pem_error, printable, system_time, unix_time};
+use crate::key_material::{self, parse, printable, system_time, unix_time};
 use crate::serial::IssuerAndSerial;
 use crate::settings::{CrlExpiry, CrlUnknown};
-use crate::source_file::{FileKind, SourceFile};
+use crate::source_file::SourceFile;
 
-/// Maximum lists in one file: one per issuer, or per partition of an issuer.
-const MAX_CRLS: usize = 256;
-/// Maximum keys that a list remembers because they did not sign it.
-const MAX_CACHED_NON_SIGNERS: usize = 64;
+/// Maximum keys that a list remembers because they did not sign it. Until its own CA has had a
+/// client, a list is tried with the CAs of all tenants.
+const MAX_CACHED_NON_SIGNERS: usize = 2048;
 
 /// The lists of one file, the newest first.
 #[derive(Debug, Default)]
@@ -43,8 +42,6 @@ struct Crl {
     der: Vec<u8>,
     /// The issuer's name in DER without the outer tag, as webpki gives it for certificates.
     issuer: Vec<u8>,
-    /// The hash of the issuer's complete name in DER.
-    issuer_sha256: [u8; 32],
     /// When the list was made, in seconds since 1970.
     this_update: i64,
     next_update: SystemTime,
@@ -57,12 +54,13 @@ struct Crl {
     has_known_signer: bool,
 }
 
-/// The key that signed a list, as far as it is known. Keys are SubjectPublicKeyInfos in DER.
+/// The key that signed a list, as far as it is known.
 #[derive(Debug, Default)]
 struct SignerCache {
+    /// A SubjectPublicKeyInfo in DER.
     known: Option<Vec<u8>>,
     /// Keys that did not sign it.
-    others: HashSet<Vec<u8>>,
+    others: HashSet<KeyHash>,
 }
 
 /// The certificates of its issuer that a list covers.
@@ -137,13 +135,13 @@ impl Crls {
         let Ok(ca) = parse(ca_der) else {
             return Vec::new();
         };
-        let own = self.lists.iter().filter(|list| {
-            list.has_issuer_name(ca.subject().as_raw())
-                && list.is_signed_by(ca.public_key().raw, algorithms)
-        });
+        let name_sha256 = key_hash(ca.subject().as_raw());
+        let entry = |serial: &Vec<u8>| IssuerAndSerial::new(name_sha256, serial);
+        let lists = self.lists.iter();
+        let own = lists.filter(|list| list.is_signed_by(ca.public_key().raw, algorithms));
         own.map(|list| CrlEntries {
             digest: list.digest(),
-            revoked: list.entries().collect(),
+            revoked: list.revoked.iter().map(entry).collect(),
         })
         .collect()
     }
@@ -161,19 +159,11 @@ impl Crls {
     ) -> Result<Self, TlsError> {
         let mut lists = Vec::new();
         let mut next_update = None;
-        for (index, der) in split_lists(file)?.iter().enumerate() {
-            let bad_crl = |reason: String| TlsError::BadCrl {
-                path: file.path.clone(),
-                number: index + 1,
-                reason,
-            };
-            if index >= MAX_CRLS {
-                return Err(bad_crl(format!("more than {MAX_CRLS} lists")));
-            }
+        for (der, number) in split_lists(file)?.iter().zip(1..) {
             let Ok(([], details)) = CertificateRevocationList::from_der(der) else {
-                return Err(bad_crl("it is not a DER revocation list".to_owned()));
+                return Err(bad_crl(file, number, NOT_DER));
             };
-            let unusable = |error: webpki::Error| bad_crl(format!("it cannot be used: {error}"));
+            let unusable = |error| bad_crl(file, number, unusable_reason(&details, &error));
             let list = BorrowedCertRevocationList::from_der(der).map_err(unusable)?;
             let mut revoked = HashSet::new();
             for entry in &list {
@@ -191,7 +181,6 @@ impl Crls {
             next_update = Some(next_update.map_or(due, |known: SystemTime| known.min(due)));
             lists.push(Crl {
                 issuer: CertRevocationList::from(list).issuer().to_vec(),
-                issuer_sha256: key_hash(details.issuer().as_raw()),
                 this_update: details.last_update().timestamp(),
                 next_update: due,
                 scope: scope_of(&details),
@@ -224,8 +213,7 @@ impl Crls {
         for ca in cas {
             let mut has_list = false;
             for list in &mut self.lists {
-                let is_signed = list.has_issuer_name(&ca.subject_der)
-                    && list.is_signed_by(&ca.spki, algorithms);
+                let is_signed = list.is_signed_by(&ca.spki, algorithms);
                 list.has_known_signer |= is_signed;
                 has_list |= is_signed;
             }
@@ -235,6 +223,36 @@ impl Crls {
                 });
             }
         }
+    }
+
+    /// The certificates of those among `cas` that the list of another one revokes, and of the CAs
+    /// below them. A path ends at the nearest trusted CA, so it would not show their revocation.
+    pub(crate) fn revoked_among(
+        &self,
+        cas: &[AnchorDetails],
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> HashSet<Vec<u8>> {
+        let mut revoked = HashSet::new();
+        let is_revoked = |der: &[u8], revoked: &HashSet<Vec<u8>>| {
+            let Ok(cert) = parse(der) else { return false };
+            let mut issuers = cas
+                .iter()
+                .filter(|ca| ca.subject_der == cert.issuer().as_raw());
+            issuers.any(|ca| {
+                let own = ca.subordinate_der.as_ref();
+                (own.is_some_and(|own| revoked.contains(own))
+                    || self.names(cert.raw_serial(), &ca.spki, algorithms))
+                    && key_material::is_signed_by(&cert, &ca.spki)
+            })
+        };
+        while let Some(der) = cas
+            .iter()
+            .filter_map(|ca| ca.subordinate_der.as_ref())
+            .find(|der| !revoked.contains(*der) && is_revoked(der, &revoked))
+        {
+            revoked.insert(der.clone());
+        }
+        revoked
     }
 
     /// The first time after `after` at which a list expires and no longer covers its certificates.
@@ -258,12 +276,12 @@ impl Crls {
         issuer: &CrlIssuer,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> bool {
-        issuer.may_sign_lists
-            && self.lists.iter().any(|list| {
-                list.issuer == cert.issuer()
-                    && list.revoked.contains(cert.serial())
-                    && list.is_signed_by(&issuer.spki, algorithms)
-            })
+        issuer.may_sign_lists && self.names(cert.serial(), &issuer.spki, algorithms)
+    }
+
+    fn names(&self, serial: &[u8], spki: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        let mut lists = self.lists.iter();
+        lists.any(|list| list.revoked.contains(serial) && list.is_signed_by(spki, algorithms))
     }
 
     /// Checks whether one certificate of a verified path is revoked.
@@ -276,38 +294,28 @@ impl Crls {
         algorithms: &WebPkiSupportedAlgorithms,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let is_in_scope = |list: &&Crl| {
+        if self.revokes(cert, issuer, algorithms) {
+            return Err(webpki::Error::CertRevoked);
+        }
+        // The newest list that has the issuer's signature and covers the certificate must be up to
+        // date. Without such a list, the policy decides.
+        let covers = |list: &Crl| {
             let scope = list.scope.as_ref();
             scope.is_none_or(|scope| scope.covers(cert, is_leaf))
         };
-        let of_issuer = || {
-            self.lists
-                .iter()
-                .filter(|list| list.issuer == cert.issuer())
-        };
-        // An issuer never reuses a serial number. So a listed certificate is revoked, even if it is
-        // outside the scope of that list.
-        let mut others = of_issuer().filter(|list| !is_in_scope(list));
-        if issuer.may_sign_lists
-            && others.any(|list| {
-                list.revoked.contains(cert.serial()) && list.is_signed_by(&issuer.spki, algorithms)
-            })
-        {
-            return Err(webpki::Error::CertRevoked);
-        }
-        // Otherwise the newest list that covers the certificate and has the issuer's signature
-        // decides. Without such a list, the policy does.
-        let in_scope = of_issuer().filter(is_in_scope);
-        let found = in_scope
-            .clone()
-            .find(|list| list.is_signed_by(&issuer.spki, algorithms));
+        let mut lists = self.lists.iter();
+        let found = lists.find(|list| list.is_signed_by(&issuer.spki, algorithms) && covers(list));
         let Some(list) = found else {
             if !issuer.needs_list {
                 return Ok(());
             }
             // A list in the name of this issuer that no CA here signed is a forgery or a mistake.
             // It must not count as a missing list.
-            if in_scope.clone().any(|list| !list.has_known_signer) {
+            let mut in_its_name = self
+                .lists
+                .iter()
+                .filter(|list| list.issuer == cert.issuer());
+            if in_its_name.any(|list| !list.has_known_signer && covers(list)) {
                 return Err(webpki::Error::InvalidCrlSignatureForPublicKey);
             }
             return match policy.unknown {
@@ -332,9 +340,6 @@ impl Crls {
                 next_update: unix_time(list.next_update),
             });
         }
-        if list.revoked.contains(cert.serial()) {
-            return Err(webpki::Error::CertRevoked);
-        }
         Ok(())
     }
 }
@@ -346,44 +351,6 @@ pub struct CrlEntries {
     pub digest: Vec<u8>,
     /// In no order.
     pub revoked: Vec<IssuerAndSerial>,
-}
-
-/// The entries of all lists in a PEM or DER file. It checks neither signatures nor times.
-///
-/// # Errors
-///
-/// The file cannot be read, or has no list, a damaged one or an unsupported one.
-pub fn read_crl_entries(path: &Path) -> Result<Vec<IssuerAndSerial>, TlsError> {
-    let (file, mut entries) = (SourceFile::read(path, FileKind::Crl)?, Vec::new());
-    for (der, number) in split_lists(&file)?.iter().zip(1..) {
-        let bad_crl = |reason: &str| TlsError::BadCrl {
-            path: path.to_owned(),
-            number,
-            reason: reason.to_owned(),
-        };
-        // Unlike webpki, this parser reads version 1, which is openssl's default.
-        let Ok(([], list)) = CertificateRevocationList::from_der(der) else {
-            return Err(bad_crl("it is not a DER revocation list"));
-        };
-        let issuer = key_hash(list.issuer().as_raw());
-        for entry in list.iter_revoked_certificates() {
-            if entry
-                .extensions()
-                .iter()
-                .any(|extension| extension.critical)
-            {
-                return Err(bad_crl(
-                    "an entry has a critical extension, such as another issuer",
-                ));
-            } else if entry
-                .reason_code()
-                .is_none_or(|(_, reason)| reason != ReasonCode::RemoveFromCRL)
-            {
-                entries.push(IssuerAndSerial::new(issuer, entry.raw_serial()));
-            }
-        }
-    }
-    Ok(entries)
 }
 
 impl Crl {
@@ -398,17 +365,6 @@ impl Crl {
         crate::provider::sha256(&input).as_ref().to_vec()
     }
 
-    fn entries(&self) -> impl Iterator<Item = IssuerAndSerial> {
-        self.revoked
-            .iter()
-            .map(|serial| IssuerAndSerial::new(self.issuer_sha256, serial))
-    }
-
-    /// Whether its issuer has this name, in DER with its tag.
-    fn has_issuer_name(&self, subject_der: &[u8]) -> bool {
-        Any::from_der(subject_der).is_ok_and(|(_, name)| name.data == self.issuer)
-    }
-
     fn is_signed_by(&self, spki: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
         {
             let signer = self.signer.lock();
@@ -417,7 +373,7 @@ impl Crl {
             if let Some(known) = &signer.known {
                 return known == spki;
             }
-            if signer.others.contains(spki) {
+            if signer.others.contains(&key_hash(spki)) {
                 return false;
             }
         }
@@ -425,12 +381,12 @@ impl Crl {
         let mut signer = self.signer.lock();
         if is_signed {
             signer.known = Some(spki.to_vec());
-            signer.others.clear();
+            signer.others = HashSet::new();
         } else {
             if signer.others.len() >= MAX_CACHED_NON_SIGNERS {
                 signer.others.clear();
             }
-            signer.others.insert(spki.to_vec());
+            signer.others.insert(key_hash(spki));
         }
         is_signed
     }
@@ -498,68 +454,13 @@ fn uris<'a>(point: Option<&'a DistributionPointName<'a>>) -> impl Iterator<Item 
     })
 }
 
-/// Whether the key made the signature of a list. `None` if one of the two is malformed.
-fn is_signed_by(list: &[u8], spki: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> Option<bool> {
-    // A list is a DER sequence of the signed data, the algorithm and the signature. A key is a
-    // sequence of the algorithm and the key's bits.
-    let (_, list) = Any::from_der(list).ok()?;
-    let (rest, _) = Any::from_der(list.data).ok()?;
-    let (signed, _) = list.data.split_at_checked(list.data.len() - rest.len())?;
-    let (rest, algorithm) = Any::from_der(rest).ok()?;
-    let (_, signature) = Any::from_der(rest).ok()?;
-    let (_, spki) = Any::from_der(spki).ok()?;
-    let (rest, key_algorithm) = Any::from_der(spki.data).ok()?;
-    let (_, key) = Any::from_der(rest).ok()?;
-    // Bit strings begin with the number of unused bits, which is 0 in keys and signatures.
-    let (signature, key) = (
-        signature.data.strip_prefix(&[0])?,
-        key.data.strip_prefix(&[0])?,
-    );
-    Some(algorithms.all.iter().any(|candidate| {
-        candidate.signature_alg_id().as_ref() == algorithm.data
-            && candidate.public_key_alg_id().as_ref() == key_algorithm.data
-            && candidate.verify_signature(key, signed, signature).is_ok()
-    }))
-}
-
-/// Splits a file into its lists: PEM blocks if it has any, and otherwise concatenated DER.
-fn split_lists(file: &SourceFile) -> Result<Vec<CertificateRevocationListDer<'_>>, TlsError> {
-    let bytes = file.bytes.as_slice();
-    let missing = || TlsError::Missing {
-        path: file.path.clone(),
-        wanted: "revocation list (PEM or DER)",
-    };
-    let mut found = CertificateRevocationListDer::pem_slice_iter(bytes)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| pem_error(&file.path, &error))?;
-    if !found.is_empty() {
-        return Ok(found);
+/// Why webpki cannot read a list.
+fn unusable_reason(list: &CertificateRevocationList<'_>, error: &webpki::Error) -> String {
+    if list.version().is_none() || list.extensions().is_empty() {
+        "it is of version 1 or has no extensions, which a listener does not support: make it again with a CRL number (`crlnumber` in the configuration of `openssl ca`), or import it with `holdfastctl cert revoke --crl`".to_owned()
+    } else if list.next_update().is_none() {
+        "it has no time for the next update, which a listener needs".to_owned()
+    } else {
+        format!("it cannot be used: {error}")
     }
-    let mut rest = bytes;
-    while !rest.is_empty() {
-        let Ok((after, list)) = CertificateRevocationList::from_der(rest) else {
-            return Err(if found.is_empty() {
-                missing()
-            } else {
-                TlsError::BadCrl {
-                    path: file.path.clone(),
-                    number: found.len() + 1,
-                    reason: "it is not a DER revocation list".to_owned(),
-                }
-            });
-        };
-        if found.len() > MAX_CRLS {
-            break; // the caller refuses the number
-        }
-        drop(list);
-        // The parser returns a suffix of its input, so the difference in length is the length of
-        // the list.
-        let (one, _) = rest.split_at(rest.len() - after.len());
-        found.push(CertificateRevocationListDer::from(one));
-        rest = after;
-    }
-    if found.is_empty() {
-        return Err(missing());
-    }
-    Ok(found)
 }

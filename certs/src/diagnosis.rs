@@ -4,7 +4,7 @@
 //! certificate after the client's handshake has ended, and a server that expects another protocol
 //! only closes the connection.
 
-use crate::error::tls_error;
+use crate::error::{CertRejection, tls_error};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -22,6 +22,7 @@ use crate::connector::open_socket;
 use crate::provider::provider;
 use crate::stream::TcpOrUnix;
 use crate::target::Target;
+use crate::webpki_limits::WebpkiLimit;
 
 /// The client's preface of HTTP/2 with an empty SETTINGS frame (RFC 9113 section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -49,6 +50,8 @@ pub enum Obstacle {
     ServerExpired(SystemTime),
     /// The server's certificate is valid from this time.
     ServerNotYetValid(SystemTime),
+    /// The server's certificate has a feature that the client cannot evaluate.
+    ServerUnsupported(WebpkiLimit),
     /// The server requires a certificate, and the client has none.
     CertificateRequired,
     /// The server does not trust the CA of the client's certificate.
@@ -142,7 +145,10 @@ fn obstacle_from_certificate_error(reason: &CertificateError) -> Option<Obstacle
             let names = presented.iter().filter_map(|name| host_in(name));
             Obstacle::ServerNames(names.take(NAMES_MAX).collect())
         }
-        _ => return None,
+        other => match CertRejection::from_rustls(other) {
+            CertRejection::Unsupported(limit) => Obstacle::ServerUnsupported(limit),
+            _ => return None,
+        },
     })
 }
 

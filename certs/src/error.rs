@@ -5,6 +5,8 @@ use std::{fmt, io, path::PathBuf, time::SystemTime};
 
 use time::OffsetDateTime;
 
+use crate::webpki_limits::WebpkiLimit;
+
 /// Why a TLS configuration could not be built. Each variant names the file and the reason.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -16,7 +18,7 @@ pub enum TlsError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The path is a directory, a pipe or a device. A pipe would block the reader for ever.
+    /// The path is a directory, a pipe or a device. A listener cannot reload a pipe.
     #[error("{} is not a regular file", path.display())]
     NotRegular {
         /// The path.
@@ -391,6 +393,9 @@ pub enum CertRejection {
     /// complex).
     #[error("certificate path refused: {0}")]
     Path(String),
+    /// The certificate may be valid, but cannot be verified.
+    #[error(transparent)]
+    Unsupported(WebpkiLimit),
     /// The certificate's CA was issued by the CA with this subject, which belongs to another tenant
     /// or to the platform.
     #[error(
@@ -435,6 +440,7 @@ impl CertRejection {
             Self::SeveralUris => "several_uris",
             Self::Malformed(_) => "malformed",
             Self::Path(_) => "path",
+            Self::Unsupported(_) => "unsupported",
             Self::SeveralOwners(_) => "several_owners",
             Self::AmbiguousIssuer => "ambiguous_issuer",
             Self::OwnerChanged => "owner_changed",

@@ -10,12 +10,12 @@ use x509_parser::{
 };
 
 use crate::{
-    anchors::KeyHash,
+    anchors::{KeyHash, key_hash},
     error::CertRejection,
     issue_time::issued_at,
     key_material::{parse, system_time},
     provider::sha256,
-    serial::IssuerAndSerial,
+    serial::{CaKey, IssuerAndSerial},
 };
 
 /// Maximum subject alternative names of a certificate.
@@ -85,6 +85,13 @@ impl CertificateIdentity {
         let names = LeafNames::parse(leaf)?;
         let issuers = Issuers::unknown(names.not_after);
         Ok(names.into_identity(&chain, issuers))
+    }
+
+    /// The presented CAs that are on the verified path.
+    pub fn presented_cas(&self) -> impl Iterator<Item = CaKey> {
+        let presented = self.chain.iter().skip(1);
+        let cas = presented.filter_map(|der| CaKey::of_certificate(der));
+        cas.filter(|ca| self.issuer_keys.contains(&key_hash(&ca.public_key)))
     }
 }
 

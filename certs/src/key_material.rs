@@ -2,16 +2,18 @@
 
 use std::{path::Path, sync::Arc, time::SystemTime};
 
-use rustls::{InconsistentKeys, pki_types::pem::PemObject, sign::CertifiedKey};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem};
+use rustls::{InconsistentKeys, sign::CertifiedKey};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{
     ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate, X509Error, X509Version,
 };
 
 use crate::{
     error::{CertRejection, TlsError, Warning},
+    pem_file::{CERTIFICATE, certificates, labelled, private_key},
     provider::provider,
     source_file::{FileKind, SourceFile},
+    webpki_limits::WebpkiLimit,
 };
 
 /// Maximum certificates in the file of a presented chain.
@@ -37,8 +39,8 @@ pub(crate) struct KeyMaterial {
 /// there is none. Nothing else in the certificate is checked: the caller trusts this file.
 #[must_use]
 pub fn certified_key(file: &[u8]) -> Option<Vec<u8>> {
-    let cert = CertificateDer::pem_slice_iter(file).next()?.ok()?;
-    Some(parse(&cert).ok()?.public_key().raw.to_vec())
+    let found = labelled(file, CERTIFICATE).ok()?;
+    Some(parse(found.first()?).ok()?.public_key().raw.to_vec())
 }
 
 /// The certificates of a PEM file in DER, at least one. Anything else in the file is ignored, such
@@ -129,7 +131,8 @@ pub(crate) fn load(
             rustls::Error::InvalidCertificate(reason) => TlsError::BadCertificate {
                 path: cert.path.clone(),
                 number: 1,
-                reason: reason.to_string(),
+                reason: WebpkiLimit::of_rustls(&reason)
+                    .map_or_else(|| reason.to_string(), |limit| limit.to_string()),
             },
             other => TlsError::BadKey {
                 path: key.path.clone(),
@@ -141,61 +144,6 @@ pub(crate) fn load(
         not_before,
         not_after,
     })
-}
-
-/// All certificates in a PEM file; at least one.
-pub(crate) fn certificates(
-    file: &SourceFile,
-    wanted: &'static str,
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_slice_iter(&file.bytes)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| pem_error(&file.path, &error))?;
-    if found.is_empty() {
-        return Err(TlsError::Missing {
-            path: file.path.clone(),
-            wanted,
-        });
-    }
-    Ok(found)
-}
-
-pub(crate) fn private_key(file: &SourceFile) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let has = |needle: &[u8]| file.bytes.windows(needle.len()).any(|part| part == needle);
-    // The second form is OpenSSL's old one: an ordinary label with an encryption header.
-    if has(b"-----BEGIN ENCRYPTED PRIVATE KEY-----") || has(b"Proc-Type: 4,ENCRYPTED") {
-        return Err(TlsError::EncryptedKey {
-            path: file.path.clone(),
-        });
-    }
-    PrivateKeyDer::from_pem_slice(&file.bytes).map_err(|error| match error {
-        pem::Error::NoItemsFound => TlsError::Missing {
-            path: file.path.clone(),
-            wanted: "PEM private key",
-        },
-        other => pem_error(&file.path, &other),
-    })
-}
-
-/// Describes the error without quoting the file, which may be a private key.
-pub(crate) fn pem_error(path: &Path, error: &pem::Error) -> TlsError {
-    TlsError::Pem {
-        path: path.to_owned(),
-        reason: pem_reason(error),
-    }
-}
-
-pub(crate) fn pem_reason(error: &pem::Error) -> String {
-    match error {
-        pem::Error::MissingSectionEnd { end_marker } => format!(
-            "it ends before {}; is it cut off?",
-            String::from_utf8_lossy(end_marker).trim_end()
-        ),
-        pem::Error::IllegalSectionStart { .. } => "a -----BEGIN line is malformed".to_owned(),
-        pem::Error::Base64Decode(_) => "a section is not base64".to_owned(),
-        pem::Error::SectionTooLarge => "a section is too large".to_owned(),
-        _ => "it cannot be read".to_owned(),
-    }
 }
 
 /// Parses one certificate, with no data behind it.
@@ -320,4 +268,11 @@ pub(crate) fn unix_time(now: SystemTime) -> UnixTime {
         now.duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default(),
     )
+}
+
+/// Reverses [`unix_time`].
+pub(crate) fn from_unix_time(at: UnixTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH
+        .checked_add(std::time::Duration::from_secs(at.as_secs()))
+        .unwrap_or(SystemTime::UNIX_EPOCH)
 }

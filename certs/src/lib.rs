@@ -42,10 +42,12 @@ mod client;
 mod connector;
 mod consent;
 mod crl;
+mod crl_file;
 mod dev_certificates;
 mod diagnosis;
 mod durable_file;
 mod error;
+mod host_name;
 mod identity;
 mod issue;
 mod issue_time;
@@ -59,7 +61,9 @@ mod peer_certificates;
 mod peer_connector;
 mod peer_settings;
 mod peer_tls;
+mod pem_file;
 mod provider;
+mod rejection;
 mod role;
 mod serial;
 mod server;
@@ -71,6 +75,7 @@ mod summary;
 mod target;
 mod trust;
 mod verifier;
+mod webpki_limits;
 
 pub use accept::{HandshakeError, ServerStream, accept};
 pub use alerts::{AlertStream, Revoked};
@@ -80,7 +85,8 @@ pub use ca_certificate::{CaCertificate, CaError, certificate_pem};
 pub use client::{ClientStream, ClientTls, ConnectError, connect};
 pub use connector::{ClientIo, TlsConnector};
 pub use consent::{Challenge, Consent, ProofError, ca_fingerprint};
-pub use crl::{CrlEntries, read_crl_entries};
+pub use crl::CrlEntries;
+pub use crl_file::UnverifiedCrl;
 pub use dev_certificates::{DevCertificates, DevPeerCertificates};
 pub use diagnosis::{Obstacle, diagnose, refuses_http1};
 pub use durable_file::Access;
@@ -99,7 +105,7 @@ pub use peer_certificates::expiry_notice;
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
-pub use serial::{IssuerAndSerial, decimal_serial, normalize_serial};
+pub use serial::{CaKey, IssuerAndSerial, decimal_serial, is_surely_decimal, normalize_serial};
 pub use server::{ReloadOutcome, ServerTls, TlsLoadReport};
 pub use settings::{
     CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,
@@ -109,6 +115,7 @@ pub use stream::{MaybeTls, TcpOrUnix};
 pub use summary::CertificateSummary;
 pub use target::{Target, TargetError};
 pub use trust::TrustDigests;
+pub use webpki_limits::WebpkiLimit;
 
 // The unit tests include the source of the test CA, because `holdfast-doubles` depends on another
 // build of this crate, whose types differ.

@@ -1,6 +1,6 @@
 //! How a revocation names a certificate.
 
-use crate::provider::sha256;
+use crate::{anchors::key_hash, key_material::parse, provider::sha256};
 use x509_parser::prelude::X509Certificate;
 
 /// Identifies a certificate (RFC 5280, section 4.1.2.2).
@@ -30,6 +30,27 @@ impl IssuerAndSerial {
     }
 }
 
+/// What binds a revocation list to the certificates of a CA. The list is signed with the CA's key,
+/// and the certificates repeat the CA's name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CaKey {
+    /// As in [`IssuerAndSerial::issuer_sha256`].
+    pub name_sha256: [u8; 32],
+    /// The SubjectPublicKeyInfo in DER.
+    pub public_key: Vec<u8>,
+}
+
+impl CaKey {
+    /// `None` if `der` is no certificate.
+    pub fn of_certificate(der: &[u8]) -> Option<Self> {
+        let cert = parse(der).ok()?;
+        Some(Self {
+            name_sha256: key_hash(cert.subject().as_raw()),
+            public_key: cert.public_key().raw.to_vec(),
+        })
+    }
+}
+
 /// Converts a serial number that a user has typed to the form of [`IssuerAndSerial::hex`]. OpenSSL
 /// prints upper case, leading zeros and sometimes colons. `None` if it is not hexadecimal.
 pub fn normalize_serial(text: &str) -> Option<String> {
@@ -54,6 +75,12 @@ pub fn decimal_serial(text: &str) -> Option<String> {
     normalize_serial(&String::from_iter(
         bytes.iter().rev().map(|byte| format!("{byte:02x}")),
     ))
+}
+
+/// Whether a serial number has too many decimal digits to be hexadecimal. Of a million random
+/// hexadecimal numbers of that length, fewer than one has no letter.
+pub fn is_surely_decimal(text: &str) -> bool {
+    text.len() >= 30 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn without_leading_zeros(digits: &str) -> String {

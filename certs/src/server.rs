@@ -339,14 +339,11 @@ impl ServerTls {
         clients.is_some_and(|clients| clients.overlaps(ca, owner))
     }
 
-    /// The SHA-256 of the DER subject of each file CA.
-    pub fn ca_name_hashes(&self) -> Vec<[u8; 32]> {
+    /// The file CAs.
+    pub fn ca_keys(&self) -> Vec<crate::CaKey> {
         let loaded = self.loaded.load();
-        loaded
-            .clients
-            .iter()
-            .flat_map(|trust| trust.ca_name_hashes())
-            .collect()
+        let clients = loaded.clients.iter();
+        clients.flat_map(|trust| trust.ca_keys()).collect()
     }
 
     /// The loaded revocation lists that the CA with this certificate has signed.
@@ -593,7 +590,7 @@ fn build(
             outgoing_not_after = Some(key.not_after);
             // Keep both of this member's certificates, so that a reload can check them too.
             for (file, as_server) in [(&sources.cert, true), (cert, false)] {
-                let chain = key_material::certificates(file, "PEM certificate")?;
+                let chain = crate::pem_file::certificates(file, "PEM certificate")?;
                 own.extend(peer_certificates::own_identity(&chain, as_server));
                 outgoing_warnings.extend(members.name_mismatch(&file.path, &chain));
             }

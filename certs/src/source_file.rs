@@ -1,12 +1,13 @@
 //! Reads TLS files with size limits, and detects their changes.
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
-    os::unix::fs::MetadataExt,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
+
+use holdfast_runtime::input;
 
 use crate::error::TlsError;
 
@@ -61,38 +62,48 @@ impl SourceFile {
         }
     }
 
-    /// Reads `path` whole.
+    /// Reads a whole file or pipe.
     pub(crate) fn read(path: &Path, kind: FileKind) -> Result<Self, TlsError> {
-        let read_error = |source| TlsError::Read {
-            path: path.to_owned(),
-            source,
+        let read_error = |source: io::Error| match source.kind() {
+            io::ErrorKind::FileTooLarge => TlsError::TooLarge {
+                path: path.to_owned(),
+                what: kind.what(),
+                limit_bytes: kind.limit_bytes(),
+            },
+            _ => TlsError::Read {
+                path: path.to_owned(),
+                source,
+            },
         };
-        // Checked before opening: opening a pipe would wait for its writer.
-        if !fs::metadata(path).map_err(read_error)?.is_file() {
+        // The error for a missing file would show the path, and so the key.
+        if path.to_string_lossy().contains("-----BEGIN") {
+            let what = kind.what();
+            return Err(TlsError::Settings(format!(
+                "expected the path of a file with {what}, but got its contents"
+            )));
+        }
+        let metadata = fs::metadata(path).map_err(read_error)?;
+        if !metadata.is_file() && !metadata.file_type().is_fifo() {
             return Err(TlsError::NotRegular {
                 path: path.to_owned(),
             });
         }
-        let file = File::open(path).map_err(read_error)?;
-        let meta = file.metadata().map_err(read_error)?;
-        let limit_bytes = kind.limit_bytes();
-        let mut bytes = Vec::new();
-        // One byte more than allowed, because the length in the metadata may be out of date.
-        file.take(limit_bytes + 1)
-            .read_to_end(&mut bytes)
-            .map_err(read_error)?;
-        if bytes.len() as u64 > limit_bytes {
-            return Err(TlsError::TooLarge {
-                path: path.to_owned(),
-                what: kind.what(),
-                limit_bytes,
-            });
-        }
         Ok(Self {
             path: path.to_owned(),
-            bytes,
-            mode: meta.mode() & 0o7777,
+            bytes: input::read(path, kind.limit_bytes()).map_err(read_error)?,
+            mode: metadata.mode() & 0o7777,
         })
+    }
+
+    /// Reads a file that is watched for changes. It must not be a pipe, whose writer a reload
+    /// would wait for.
+    pub(crate) fn read_regular(path: &Path, kind: FileKind) -> Result<Self, TlsError> {
+        if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+            return Err(TlsError::NotRegular {
+                path: path.to_owned(),
+            });
+        }
+        Self::read(path, kind)
     }
 }
 

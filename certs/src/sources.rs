@@ -30,23 +30,23 @@ impl ListenerFiles {
         let settings = &spec.listener;
         let cas = ca_files(settings)
             .iter()
-            .map(|path| SourceFile::read(path, FileKind::CaBundle))
+            .map(|path| SourceFile::read_regular(path, FileKind::CaBundle))
             .collect::<Result<_, _>>()?;
         let crl = settings
             .crl_file
             .as_deref()
-            .map(|path| SourceFile::read(path, FileKind::Crl))
+            .map(|path| SourceFile::read_regular(path, FileKind::Crl))
             .transpose()?;
         let outgoing = match spec.separate_pair() {
             None => None,
             Some((cert, key)) => Some((
-                SourceFile::read(cert, FileKind::Certificates)?,
-                SourceFile::read(key, FileKind::PrivateKey)?,
+                SourceFile::read_regular(cert, FileKind::Certificates)?,
+                SourceFile::read_regular(key, FileKind::PrivateKey)?,
             )),
         };
         Ok(Self {
-            cert: SourceFile::read(&settings.cert_file, FileKind::Certificates)?,
-            key: SourceFile::read(&settings.key_file, FileKind::PrivateKey)?,
+            cert: SourceFile::read_regular(&settings.cert_file, FileKind::Certificates)?,
+            key: SourceFile::read_regular(&settings.key_file, FileKind::PrivateKey)?,
             cas,
             crl,
             outgoing,

@@ -7,9 +7,10 @@ use x509_parser::x509::X509Name;
 use crate::{
     error::TlsError,
     identity::LeafNames,
-    key_material::{certificates, parse},
+    key_material::parse,
     member::named_member,
     named_user::{IdentityError, NamedUser, named_user},
+    pem_file::certificates,
     source_file::{FileKind, SourceFile},
 };
 

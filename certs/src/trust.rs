@@ -7,14 +7,12 @@
 
 use crate::role::HolderRole;
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use arc_swap::ArcSwapOption;
-use rustls::{
-    CertificateError, DistinguishedName, OtherError, RootCertStore,
-    crypto::WebPkiSupportedAlgorithms,
-};
+use rustls::{DistinguishedName, RootCertStore, crypto::WebPkiSupportedAlgorithms};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, VerifiedPath};
 
@@ -22,12 +20,17 @@ use crate::anchors::{AnchorDetails, Anchors, KeyHash, key_hash};
 use crate::ca_certificate::CaCertificate;
 use crate::crl::{CrlEntries, CrlIssuer, CrlPolicy, Crls};
 use crate::error::{CertRejection, TlsError, Warning};
+use crate::host_name::verify_host;
 use crate::identity::{CertificateIdentity, Issuers, LeafNames};
-use crate::key_material::{is_signed_by, may_sign, parse, printable, system_time, unix_time};
+use crate::key_material::{
+    from_unix_time, is_signed_by, may_sign, parse, printable, system_time, unix_time,
+};
 use crate::member::MemberRules;
 use crate::owned_cas::{OwnedCas, SharedCa};
 use crate::provider::provider;
+use crate::serial::CaKey;
 use crate::settings::{EkuPolicy, ServerTlsSettings};
+use crate::webpki_limits::WebpkiLimit;
 
 /// Maximum certificates that a client may present. Path building may have to try many orders; few
 /// certificates keep that cheap.
@@ -53,6 +56,8 @@ pub(crate) struct TrustStore {
     /// Always empty for certificates of other members.
     owned: Arc<OwnedCas>,
     crls: Crls,
+    /// See [`Crls::revoked_among`].
+    revoked_cas: HashSet<Vec<u8>>,
     /// The files of a deferred reload. Only their revocation lists are in force.
     deferred: ArcSwapOption<TrustStore>,
     crl_policy: CrlPolicy,
@@ -108,10 +113,12 @@ impl TrustStore {
         } else {
             Vec::new()
         };
+        let crls = crls.unwrap_or_default();
         Ok(Self {
+            revoked_cas: crls.revoked_among(&cas.details, &algorithms),
             cas,
             owned,
-            crls: crls.unwrap_or_default(),
+            crls,
             deferred: ArcSwapOption::empty(),
             crl_policy: CrlPolicy {
                 expiry: settings.crl_expiry,
@@ -172,12 +179,7 @@ impl TrustStore {
         if names.uri_sans.len() > 1 {
             return Err(CertRejection::SeveralUris);
         }
-        let is_valid_for = |host: &ServerName<'_>| {
-            presented
-                .leaf
-                .verify_is_valid_for_subject_name(host)
-                .is_ok()
-        };
+        let is_valid_for = |host: &ServerName<'_>| verify_host(leaf_der, host).is_ok();
         if let HolderRole::Server(host) = role
             && !is_valid_for(host)
         {
@@ -297,8 +299,12 @@ impl TrustStore {
                 Some(&check),
             )
             .map_err(|error| {
-                let other = || role.refusal(CertRejection::from_webpki(&error));
-                non_signing_issuer.take().unwrap_or_else(other)
+                let (leaf, anchors) = (presented.leaf.der(), &cas.anchors);
+                let limit = WebpkiLimit::of_path(&error, &leaf, presented.intermediates, anchors);
+                non_signing_issuer
+                    .take()
+                    .or(limit.map(CertRejection::Unsupported))
+                    .unwrap_or_else(|| role.refusal(CertRejection::from_webpki(&error)))
             })?;
         let ca = anchor_details(cas, &path).ok_or(CertRejection::UnknownIssuer)?;
         let mut not_after = ca.not_after;
@@ -408,12 +414,11 @@ impl TrustStore {
         found
     }
 
-    pub(crate) fn ca_name_hashes(&self) -> Vec<[u8; 32]> {
-        self.cas
-            .details
-            .iter()
-            .map(|ca| key_hash(&ca.subject_der))
-            .collect()
+    pub(crate) fn ca_keys(&self) -> impl Iterator<Item = CaKey> {
+        self.cas.details.iter().map(|ca| CaKey {
+            name_sha256: key_hash(&ca.subject_der),
+            public_key: ca.spki.clone(),
+        })
     }
 
     pub(crate) fn crls_signed_by(&self, ca_der: &[u8]) -> Vec<CrlEntries> {
@@ -496,6 +501,13 @@ impl TrustStore {
         }
         if self.crls.is_empty() {
             return Ok(());
+        }
+        if let Some(der) = &ca.subordinate_der {
+            let deferred = self.deferred.load();
+            let mut stores = deferred.as_deref().into_iter().chain([self]);
+            if stores.any(|store| store.revoked_cas.contains(der)) {
+                return Err(webpki::Error::CertRevoked);
+            }
         }
         // From the anchor down, so that the issuer of each one is known.
         let mut issuer = CrlIssuer::anchor(ca);
@@ -587,90 +599,4 @@ fn issuer_keys(path: &VerifiedPath<'_>, ca: &AnchorDetails) -> Vec<KeyHash> {
         .map(|cert| key_hash(&cert.subject_public_key_info()))
         .chain([ca.key_sha256])
         .collect()
-}
-
-fn from_unix_time(at: UnixTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH
-        .checked_add(Duration::from_secs(at.as_secs()))
-        .unwrap_or(SystemTime::UNIX_EPOCH)
-}
-
-impl CertRejection {
-    pub(crate) fn from_webpki(error: &webpki::Error) -> Self {
-        use webpki::Error as E;
-        match error {
-            E::CertExpired { not_after, .. } => Self::Expired {
-                not_after: from_unix_time(*not_after),
-            },
-            E::CertNotValidYet { not_before, .. } => Self::NotYetValid {
-                not_before: from_unix_time(*not_before),
-            },
-            E::UnknownIssuer => Self::UnknownIssuer,
-            E::InvalidSignatureForPublicKey => Self::BadSignature,
-            E::CertRevoked => Self::Revoked,
-            E::UnknownRevocationStatus => Self::RevocationUnknown,
-            E::CrlExpired { next_update, .. } => Self::CrlExpired {
-                next_update: from_unix_time(*next_update),
-            },
-            E::InvalidCrlSignatureForPublicKey | E::IssuerNotCrlSigner => Self::CrlNotTrusted,
-            E::RequiredEkuNotFoundContext(_) | E::EmptyEkuExtension => Self::WrongPurpose,
-            E::CaUsedAsEndEntity => Self::CaAsLeaf,
-            E::UnsupportedCertVersion => Self::OldVersion,
-            E::BadDer | E::BadDerTime | E::TrailingData(_) | E::MalformedExtensions => {
-                Self::Malformed(error.to_string())
-            }
-            other => Self::Path(other.to_string()),
-        }
-    }
-
-    /// Converts the error for the TLS library, so that the client gets the matching alert.
-    pub(crate) fn into_rustls(self, now: UnixTime) -> rustls::Error {
-        let error = match self {
-            Self::Expired { not_after } => CertificateError::ExpiredContext {
-                time: now,
-                not_after: unix_time(not_after),
-            },
-            Self::NotYetValid { not_before } => CertificateError::NotValidYetContext {
-                time: now,
-                not_before: unix_time(not_before),
-            },
-            Self::UnknownIssuer => CertificateError::UnknownIssuer,
-            Self::Revoked => CertificateError::Revoked,
-            Self::RevocationUnknown => CertificateError::UnknownRevocationStatus,
-            Self::CrlExpired { next_update } => CertificateError::ExpiredRevocationListContext {
-                time: now,
-                next_update: unix_time(next_update),
-            },
-            Self::WrongPurpose => CertificateError::InvalidPurpose,
-            other => CertificateError::Other(OtherError(Arc::new(other))),
-        };
-        error.into()
-    }
-
-    /// Reverses [`Self::into_rustls`].
-    pub(crate) fn from_rustls(error: &CertificateError) -> Self {
-        use CertificateError as E;
-        match error {
-            E::ExpiredContext { not_after, .. } => Self::Expired {
-                not_after: from_unix_time(*not_after),
-            },
-            E::NotValidYetContext { not_before, .. } => Self::NotYetValid {
-                not_before: from_unix_time(*not_before),
-            },
-            E::UnknownIssuer => Self::UnknownIssuer,
-            E::Revoked => Self::Revoked,
-            E::UnknownRevocationStatus => Self::RevocationUnknown,
-            E::ExpiredRevocationListContext { next_update, .. } => Self::CrlExpired {
-                next_update: from_unix_time(*next_update),
-            },
-            E::InvalidPurpose => Self::WrongPurpose,
-            // Here it is the proof of possession: the client does not hold the certificate's key.
-            E::BadSignature => Self::BadSignature,
-            E::Other(OtherError(inner)) => match inner.downcast_ref::<Self>() {
-                Some(invalid) => invalid.clone(),
-                None => Self::Malformed(error.to_string()),
-            },
-            other => Self::Malformed(other.to_string()),
-        }
-    }
 }

@@ -201,7 +201,9 @@ fn each_certificate_has_only_the_usages_of_its_role() {
     const SIGNS_CERTIFICATES_AND_CRLS: u16 = 1 << 5 | 1 << 6;
     // The basic constraints, the key usage, and the extended key usage for servers and clients.
     let usages = |pem: &str| {
-        let block = pem::parse(pem).unwrap();
+        let block = holdfast_runtime::input::pem::blocks(pem.as_bytes())
+            .unwrap()
+            .remove(0);
         let (_, cert) = X509Certificate::from_der(block.contents()).unwrap();
         let constraints = cert.basic_constraints().unwrap().unwrap().value;
         let extended = cert.extended_key_usage().unwrap();

@@ -11,6 +11,7 @@ mod connector;
 mod identity;
 mod issuing;
 mod material;
+mod other_tools;
 mod owned_cas;
 mod peer_files;
 mod peers;

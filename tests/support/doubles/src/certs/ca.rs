@@ -148,7 +148,7 @@ pub struct TestCrl {
     pub revoked: Vec<String>,
     /// Number of the list.
     pub number: u64,
-    /// When it was made. If a file has several lists of one CA, the newest counts.
+    /// When it was made.
     pub this_update: SystemTime,
     /// When it is due for replacement.
     pub next_update: SystemTime,
@@ -192,6 +192,20 @@ impl TestCrl {
     pub fn signed_by(&self, ca: &Ca) -> Result<String, IssueError> {
         let key = KeyPair::from_pem(&ca.key_pem()).map_err(generate)?;
         self.sign(&Issuer::from_ca_cert_pem(ca.cert_pem(), &key).map_err(generate)?)
+    }
+
+    /// The list in PEM as cfssl makes it: signed with the key of `ca`, but with another encoding of
+    /// its name.
+    ///
+    /// # Errors
+    ///
+    /// A serial number is not hexadecimal, or the library fails.
+    pub fn signed_like_cfssl(&self, ca: &Issued, common_name: &str) -> Result<String, IssueError> {
+        let key = KeyPair::from_pem(&ca.key_pem).map_err(generate)?;
+        let name = rcgen::DnValue::PrintableString(common_name.try_into().map_err(generate)?);
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        self.sign(&Issuer::from_params(&params, &key))
     }
 
     fn sign(&self, issuer: &Issuer<'_, &KeyPair>) -> Result<String, IssueError> {
