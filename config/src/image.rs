@@ -149,8 +149,9 @@ impl ImageConventions {
         };
         let refused = |why: &str| ConfigError::Conflict(format!("{PASSWORD_FILE} ({path}): {why}"));
         let bytes = read_file(Path::new(path)).map_err(|error| refused(&error.to_string()))?;
-        let text = str::from_utf8(&bytes).map_err(|_| refused("the file is not valid UTF-8"))?;
-        match text.trim_end_matches('\n') {
+        let text =
+            holdfast_runtime::input::decode(&bytes).map_err(|error| refused(&error.to_string()))?;
+        match text.trim_end_matches(['\r', '\n']) {
             "" => Err(refused("the file is empty")),
             password => Ok(Some(Secret::new(password))),
         }

@@ -117,10 +117,11 @@ impl Settings {
         origin: Origin,
     ) -> Result<(), ConfigError> {
         let row = key.row();
-        row.check(value)
+        check_single_value(key, value)
+            .and_then(|()| row.check(value))
             .map_err(|reason| ConfigError::InvalidValue {
                 name: row.name,
-                value: value.to_owned(),
+                value: shown_value(key, value),
                 origin: origin.clone(),
                 reason,
             })?;
@@ -359,13 +360,63 @@ impl Settings {
     pub(crate) fn invalid(&self, key: Key, reason: String) -> ConfigError {
         ConfigError::InvalidValue {
             name: key.row().name,
-            value: String::from(match self.text(key) {
-                text if text.split([',', ':']).any(crate::key_source::is_key) => "***",
-                text => text,
-            }),
+            value: shown_value(key, self.text(key)),
             origin: self.origin(key),
             reason,
         }
+    }
+}
+
+/// Refuses a value that has swallowed other text: the contents of a PEM file, or further settings
+/// after a lost line break or quote. That text can be a secret, and most values are logged.
+fn check_single_value(key: Key, value: &str) -> Result<(), String> {
+    let is_setting = |word: &str| {
+        let is_variable = |name: &str| {
+            name.contains('_')
+                && name
+                    .bytes()
+                    .all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+        };
+        word.split_once('=')
+            .is_some_and(|(name, _)| is_variable(name))
+            || SECRETS
+                .iter()
+                .any(|secret| word.starts_with(secret.row().name))
+    };
+    if SECRETS.contains(&key) {
+        Ok(())
+    } else if value.contains("-----BEGIN") {
+        Err("expected the path of a file, not its contents".to_owned())
+    } else if value.split_whitespace().skip(1).any(is_setting) || secret_start(value).is_some() {
+        Err(
+            "another setting follows in the same value: is a line break or a quote missing?"
+                .to_owned(),
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// Where the value of a variable such as `VAULT_TOKEN=` begins, which `echo … >> file` has appended
+/// to a line without a line feed.
+fn secret_start(value: &str) -> Option<usize> {
+    const ENDINGS: [&str; 4] = ["_TOKEN=", "_PASSWORD=", "_SECRET=", "_KEY="];
+    let ends = ENDINGS.iter();
+    ends.filter_map(|end| Some(value.find(end)? + end.len()))
+        .min()
+}
+
+/// A value for an error: up to its first space, and without keys or passwords.
+fn shown_value(key: Key, value: &str) -> String {
+    let value = value.trim_start();
+    let ends = [value.find(char::is_whitespace), secret_start(value)];
+    let (first, rest) = value.split_at(ends.into_iter().flatten().min().unwrap_or(value.len()));
+    if SECRETS.contains(&key) || first.split([',', ':']).any(crate::key_source::is_key) {
+        "***".to_owned()
+    } else if rest.trim().is_empty() {
+        value.to_owned()
+    } else {
+        format!("{first} …")
     }
 }
 

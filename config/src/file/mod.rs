@@ -7,13 +7,13 @@ use crate::origin::Origin;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use holdfast_runtime::terminal::nearest;
+use holdfast_runtime::{input, terminal::nearest};
 
 use crate::error::ConfigError;
 use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, ROWS, Row, ValueKind};
-use node::Node;
+use node::{Node, shown_key};
 
 /// Maximum file size. A configuration has a few KiB; do not parse anything much larger.
 const MAX_FILE_BYTES: usize = 1 << 20;
@@ -30,8 +30,8 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
             bytes.len()
         )));
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| malformed(error.to_string()))?;
-    let entries = match Node::parse(text).map_err(malformed)? {
+    let text = input::decode(bytes).map_err(|error| malformed(error.to_string()))?;
+    let entries = match Node::parse(&text).map_err(malformed)? {
         Node::Null => Vec::new(),
         Node::Section(entries) => entries,
         Node::Scalar { .. } | Node::List(_) => {
@@ -49,7 +49,7 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
                 || ConfigError::UnknownKey {
                     path: path.to_owned(),
                     nearest: nearest(&name, known.keys().copied()).to_owned(),
-                    key: name.clone(),
+                    key: shown_key(&name),
                 },
                 malformed,
             ));
@@ -102,14 +102,21 @@ fn flatten(
 fn value(row: &Row, node: Node) -> Result<Option<String>, &'static str> {
     let value = match (row.kind, node) {
         (_, Node::Null) => return Ok(None),
-        // etcd's configuration file has durations as integer nanoseconds.
+        // etcd's configuration file has durations as integer nanoseconds. Nobody means that for a
+        // setting of ours, so its unit is required.
         (
             ValueKind::Time(..),
             Node::Scalar {
                 text,
                 is_integer: true,
             },
-        ) => format!("{text}ns"),
+        ) if row.etcd => format!("{text}ns"),
+        // etcd reads YAML 1.1, in which these words are booleans.
+        (ValueKind::Bool, Node::Scalar { text, .. }) => match &*text.to_ascii_lowercase() {
+            "y" | "yes" | "on" => "true".to_owned(),
+            "n" | "no" | "off" => "false".to_owned(),
+            _ => text,
+        },
         (_, Node::Scalar { text, .. }) => text,
         (
             ValueKind::List

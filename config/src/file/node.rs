@@ -18,7 +18,7 @@ impl Node {
     /// Parses the text as JSON if it looks like JSON, otherwise as YAML. (YAML is a superset of
     /// JSON, but rejects tabs as indentation.)
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let yaml = || serde_norway::from_str(text).map_err(|error| error.to_string());
+        let yaml = || serde_norway::from_str(text).map_err(|error| without_contents(&error));
         if text.trim_start().starts_with('{') {
             return serde_json::from_str(text)
                 .or_else(|error| yaml().map_err(|_| error.to_string()));
@@ -45,6 +45,27 @@ impl Node {
             text: number.to_string(),
             is_integer: true,
         }
+    }
+}
+
+/// The part of a key that can be a name. After a mistake such as `{password:secret}`, the rest is a
+/// value.
+pub(super) fn shown_key(key: &str) -> String {
+    match key.find(|c: char| !c.is_ascii_alphanumeric() && !"-_./".contains(c)) {
+        Some(end) => format!("{}…", &key[..key.ceil_char_boundary(end + 1)]),
+        None => key.to_owned(),
+    }
+}
+
+/// The parser's error. It quotes a value that does not fit its tag, as in `!!int secret`.
+fn without_contents(error: &serde_norway::Error) -> String {
+    let text = error.to_string();
+    match error.location() {
+        Some(at) if text.contains("invalid value") || text.contains("invalid type") => {
+            let (line, column) = (at.line(), at.column());
+            format!("expected a plain value at line {line} column {column}: put it in quotes")
+        }
+        _ => text,
     }
 }
 
@@ -84,6 +105,15 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::integer(value))
     }
 
+    // Without these two, the error would quote the number, which can be a password.
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Node, E> {
+        Ok(Node::integer(value))
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Node, E> {
+        Ok(Node::integer(value))
+    }
+
     fn visit_f64<E: Error>(self, value: f64) -> Result<Node, E> {
         Ok(Node::word(value))
     }
@@ -106,7 +136,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
         while let Some((key, value)) = map.next_entry::<String, Node>()? {
             if !seen.insert(key.clone()) {
                 return Err(A::Error::custom(format_args!(
-                    "the key {key:?} is given twice"
+                    "the key {:?} is given twice",
+                    shown_key(&key)
                 )));
             }
             entries.push((key, value));

@@ -12,6 +12,7 @@ mod deployments;
 mod discovery_service;
 mod fleet;
 mod image;
+mod ordinary_files;
 mod refusals;
 mod sources;
 mod users;
