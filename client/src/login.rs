@@ -1,10 +1,6 @@
 //! Authentication: the token is given, read from a file, or requested with a password.
 
-use std::{
-    fmt,
-    fs::File,
-    io::{self, Read},
-};
+use std::fmt;
 
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
@@ -73,8 +69,7 @@ fn parse_token(text: &str) -> Option<Token> {
 }
 
 fn read_token(path: &str) -> Result<Token, String> {
-    let text = File::open(path)
-        .and_then(|file| io::read_to_string(file.take(MAX_TOKEN_FILE_BYTES)))
+    let text = holdfast_runtime::input::read_text(path.as_ref(), MAX_TOKEN_FILE_BYTES)
         .map_err(|error| format!("cannot read --token-file {path}: {error}"))?;
     let line = Some(text.trim()).filter(|line| !line.is_empty());
     line.and_then(parse_token)

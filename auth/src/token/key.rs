@@ -8,6 +8,7 @@ use aws_lc_rs::{
     signature::{ParsedPublicKey, RsaPublicKeyComponents},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use holdfast_runtime::input::pem::{self, PemError};
 use jsonwebtoken::{DecodingKey, Validation, errors::ErrorKind};
 use serde::de::IgnoredAny;
 use std::{fmt, sync::Arc};
@@ -327,7 +328,11 @@ pub(super) fn single_pem_block(
         return Err(KeyError::TooLong);
     }
     let mut found = None;
-    for block in pem::parse_many(file).map_err(|_| KeyError::NotPem)? {
+    let blocks = pem::blocks(file).map_err(|error| match error {
+        PemError::Encrypted => KeyError::Encrypted,
+        _ => KeyError::NotPem,
+    })?;
+    for block in blocks {
         let label = block.tag().to_owned();
         let content = Zeroizing::new(block.into_contents());
         match label.as_str() {

@@ -10,12 +10,10 @@ use aws_lc_rs::{
     },
 };
 use holdfast_auth::token::{Algorithm, KeyError, PublicKey, Signer, TokenError};
-use pem::{EncodeConfig, LineEnding, Pem};
 use std::sync::LazyLock;
 
 pub(crate) fn pem(label: &str, der: &[u8]) -> Vec<u8> {
-    let lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
-    pem::encode_config(&Pem::new(label, der), lines).into_bytes()
+    holdfast_runtime::input::pem::encode(label, der).into_bytes()
 }
 
 /// A private key in PKCS#8 form, and its public key.

@@ -526,17 +526,7 @@ fn file_error(path: &Path) -> impl Fn(io::Error) -> TokensError {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TokensError> {
-    use std::io::Read;
-    let to_error = file_error(path);
-    let file = std::fs::File::open(path).map_err(&to_error)?;
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(&to_error)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(to_error(io::Error::other("the file is too long")));
-    }
-    Ok(bytes)
+    holdfast_runtime::input::read(path, FILE_BYTES_MAX).map_err(file_error(path))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Input and output with limits on size and time.
 
 use crate::error::KmsError;
+use holdfast_runtime::input;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::{path::Path, thread, time::Duration};
@@ -21,11 +22,11 @@ pub(crate) fn read_file(path: &Path) -> io::Result<Zeroizing<String>> {
         return Err(io::Error::other("expected a regular file of at most 1 MiB"));
     }
     // A growing buffer would leave copies in freed memory.
-    let mut text = Zeroizing::new(String::with_capacity(metadata.len() as usize + 1));
+    let mut bytes = Zeroizing::new(Vec::with_capacity(metadata.len() as usize + 1));
     File::open(path)?
         .take(INPUT_BYTES_MAX as u64)
-        .read_to_string(&mut text)?;
-    Ok(text)
+        .read_to_end(&mut bytes)?;
+    Ok(Zeroizing::new(input::decode(&bytes)?.into_owned()))
 }
 
 /// Runs `call` on a new thread, because the caller's thread may already run a tokio runtime.

@@ -9,6 +9,7 @@ use aws_lc_rs::rsa::{
     OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, OaepPublicEncryptingKey,
     PrivateDecryptingKey, PublicEncryptingKey,
 };
+use holdfast_runtime::input::pem;
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -20,7 +21,9 @@ const EXPECTED_PRIVATE: &str =
 fn read_der(path: &Path, expected: &str) -> Result<Zeroizing<Vec<u8>>, KmsError> {
     let text = read_file(path).map_err(KmsError::uncertain)?;
     // An agent may have written only a part of the file so far.
-    let block = pem::parse(text.as_bytes()).map_err(|_| KmsError::uncertain(expected))?;
+    let blocks = pem::blocks(text.as_bytes()).unwrap_or_default();
+    let block = blocks.into_iter().next();
+    let block = block.ok_or_else(|| KmsError::uncertain(expected))?;
     Ok(Zeroizing::new(block.into_contents()))
 }
 

@@ -161,7 +161,13 @@ fn a_mounted_secret_is_read_and_invalid_files_are_refused() {
 #[test]
 fn a_recovery_key_unwraps_after_other_sources_have_failed() {
     let folder = tempdir().unwrap();
-    let save = |tag: &str, der: &[u8]| write(&folder, tag, &pem::encode(&pem::Pem::new(tag, der)));
+    let save = |tag: &str, der: &[u8]| {
+        write(
+            &folder,
+            tag,
+            &holdfast_runtime::input::pem::encode(tag, der),
+        )
+    };
     let pair = PrivateDecryptingKey::generate(KeySize::Rsa2048).unwrap();
     let public = save("PUBLIC KEY", pair.public_key().as_der().unwrap().as_ref());
     let private = save("PRIVATE KEY", pair.as_der().unwrap().as_ref());

@@ -104,10 +104,9 @@ impl Fetcher {
             .pool_max_idle_per_host(1)
             .user_agent("holdfast");
         if let Some(path) = &config.ca_file {
-            let cas = Certificate::from_pem_bundle(&std::fs::read(path)?).map_err(invalid)?;
-            if cas.is_empty() {
-                return Err(io::Error::other("the file has no certificate"));
-            }
+            let cas = holdfast_certs::certificates_in(path).map_err(io::Error::other)?;
+            let cas = cas.iter().map(|der| Certificate::from_der(der));
+            let cas = cas.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
             client = client.tls_certs_merge(cas);
         }
         let origins = config.allowed_origins.iter().cloned();

@@ -87,6 +87,17 @@ fn google(
     variables.finish(builder.with_bucket_name(bucket).build())
 }
 
+/// A library's error up to where it begins to quote its input. That input is a variable or a file
+/// with credentials, and the parsers of JSON and PEM quote whole strings and lines.
+fn without_quotation(error: &str) -> String {
+    match error.find(['"', '[', '`']) {
+        Some(start) if !error[..start].ends_with("missing field ") => {
+            format!("{}(not shown)", &error[..start])
+        }
+        _ => error.to_owned(),
+    }
+}
+
 fn retry_config() -> RetryConfig {
     RetryConfig {
         max_retries: RETRIES,
@@ -168,7 +179,7 @@ impl ProviderVariables {
             {
                 Err(error.into())
             }
-            Err(error) => Err(self.invalid(error.to_string())),
+            Err(error) => Err(self.invalid(without_quotation(&error.to_string()))),
         }
     }
 

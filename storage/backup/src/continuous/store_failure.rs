@@ -148,7 +148,8 @@ pub(crate) fn describe(error: &object_store::Error) -> String {
     if let Some(refusal) = find::<Refusal>(error).next() {
         return format!("{refusal} ({})", refusal.advice());
     }
-    let (text, root) = (error.to_string(), root_cause(error));
+    let text = without_queries(&error.to_string());
+    let root = without_queries(&root_cause(error));
     if is_failed_handshake(error) {
         format!("the TLS handshake with the backup store failed: {TLS_ADVICE} ({root})")
     } else if text.contains(&root) {
@@ -156,6 +157,16 @@ pub(crate) fn describe(error: &object_store::Error) -> String {
     } else {
         format!("{text}: {root}")
     }
+}
+
+/// Removes the queries of the URLs in a text. That of a request for AWS's credentials has the
+/// contents of the token file, and Azure's can have a signature.
+fn without_queries(text: &str) -> String {
+    let words = text.split(' ').map(|word| match word.split_once('?') {
+        Some((url, _)) if url.contains("://") => url,
+        _ => word,
+    });
+    Vec::from_iter(words).join(" ")
 }
 
 #[cfg(test)]

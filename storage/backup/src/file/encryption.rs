@@ -234,13 +234,15 @@ impl KeySet {
     }
 
     fn read(path: &Path) -> Result<KeySet, KeyError> {
+        const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
         const EXPECTED: &str =
             "expected lines of 64 hexadecimal digits, as from `openssl rand -hex 32`";
         let invalid = |reason: String| KeyError::File {
             path: path.to_owned(),
             reason,
         };
-        let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
+        let text = holdfast_runtime::input::read_text(path, KEY_FILE_BYTES_MAX);
+        let text = text.map_err(|error| invalid(error.to_string()))?;
         KeySet::parse(&Zeroizing::new(text)).ok_or_else(|| invalid(EXPECTED.to_owned()))
     }
 
