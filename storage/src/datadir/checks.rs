@@ -41,16 +41,39 @@ const MEMBER_FILES: [&str; 13] = [
     "open-root-socket",
 ];
 
-pub(super) fn refuse_etcd(root: &Path) -> Result<(), DataDirError> {
+/// Refuses a directory of etcd. Settings that were written for etcd can put this member's own log
+/// where etcd has its folders, so such a folder counts only if it has etcd's files.
+pub(super) fn refuse_etcd(root: &Path, log_dir: Option<&Path>) -> Result<(), DataDirError> {
     for sub in ["wal", "snap"] {
         let path = root.join("member").join(sub);
-        if path.try_exists().map_err(io_error(&path))? {
+        if path.try_exists().map_err(io_error(&path))?
+            && (!leads_to(&path, log_dir) || has_etcd_files(&path)?)
+        {
             return Err(DataDirError::Etcd {
                 path: root.to_owned(),
             });
         }
     }
     Ok(())
+}
+
+fn has_etcd_files(folder: &Path) -> Result<bool, DataDirError> {
+    for entry in std::fs::read_dir(folder).map_err(io_error(folder))? {
+        let name = entry.map_err(io_error(folder))?.file_name();
+        let name = name.to_string_lossy();
+        if name == "db" || name.ends_with(".wal") || name.ends_with(".snap") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether `folder` is the log's own directory, or contains it.
+fn leads_to(folder: &Path, log_dir: Option<&Path>) -> bool {
+    match (folder.canonicalize(), log_dir.map(Path::canonicalize)) {
+        (Ok(folder), Some(Ok(log_dir))) => log_dir.starts_with(folder),
+        _ => false,
+    }
 }
 
 /// Checks the owner of a directory. Another owner could replace it at any time, even if this
@@ -85,10 +108,17 @@ pub(super) fn check_owner(path: &Path) -> Result<Option<String>, DataDirError> {
 
 /// Refuses a directory with foreign content, before its permissions are changed. Unknown folders
 /// are always refused: they suggest a wrong path, such as `/var/lib` or etcd's `member`.
-pub(super) fn refuse_foreign(root: &Path, accepts_files: bool) -> Result<(), DataDirError> {
+pub(super) fn refuse_foreign(
+    root: &Path,
+    log_dir: Option<&Path>,
+    accepts_files: bool,
+) -> Result<(), DataDirError> {
     refuse_shared(root)?;
     for entry in std::fs::read_dir(root).map_err(io_error(root))? {
         let name = entry.map_err(io_error(root))?.file_name();
+        if leads_to(&root.join(&name), log_dir) {
+            continue;
+        }
         let is_file = root.join(&name).is_file();
         let name = name.to_string_lossy();
         let is_accepted = accepts_files && is_file && !MEMBER_FILES.contains(&name.as_ref());

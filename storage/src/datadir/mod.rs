@@ -143,7 +143,7 @@ impl DataDir {
     }
 
     /// Opens and locks `path`, creating it (and its parents) with mode 0700 if it is missing.
-    /// `wal_dir` is the raft log's directory if it is outside `path` (etcd's `--wal-dir`). It must
+    /// `wal_dir` is the raft log's directory if it is not `log/` (etcd's `--wal-dir`). It must
     /// never change for this data directory.
     ///
     /// Permissions of group and others are removed, with a warning (see [`DataDir::warnings`]).
@@ -170,12 +170,12 @@ impl DataDir {
     ) -> Result<DataDir, DataDirError> {
         let mut warnings = Vec::new();
         create_directory(path)?;
-        checks::refuse_etcd(path)?;
+        checks::refuse_etcd(path, known_log_dir(path)?.as_deref().or(wal_dir))?;
         Self::check_no_conversion(path)?;
         warnings.extend(checks::check_owner(path)?);
         let formatted = exists(&path.join(FORMAT_FILE))?;
         if !formatted {
-            checks::refuse_foreign(path, accepts_files)?;
+            checks::refuse_foreign(path, wal_dir, accepts_files)?;
         }
         let found = read_level(path)?;
         warnings.extend(checks::repair_mode(path)?);

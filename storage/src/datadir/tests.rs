@@ -353,3 +353,30 @@ fn a_store_is_set_aside_whole_and_replaces_no_earlier_one() {
     }
     assert_eq!(dir.damaged_stores().unwrap().len(), 2);
 }
+
+#[test]
+fn a_wal_dir_in_the_place_of_etcds_is_opened_again_unless_it_has_etcds_files() {
+    for place in ["member/wal", "member/wal/dedicated", "member", "wal"] {
+        for is_prepared in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let wal = root.path().join(place);
+            if is_prepared {
+                fs::create_dir_all(&wal).unwrap();
+            }
+            for _ in 0..2 {
+                assert_eq!(
+                    DataDir::open(root.path(), Some(&wal)).unwrap().log_dir(),
+                    wal
+                );
+            }
+            let forgotten = DataDir::open(root.path(), None);
+            assert!(matches!(forgotten, Err(DataDirError::LogDirChanged { .. })));
+        }
+    }
+    let root = tempfile::tempdir().unwrap();
+    let wal = root.path().join("member/wal");
+    fs::create_dir_all(&wal).unwrap();
+    fs::write(wal.join("0000000000000000-0000000000000000.wal"), "").unwrap();
+    let of_etcd = DataDir::open(root.path(), Some(&wal));
+    assert!(matches!(of_etcd, Err(DataDirError::Etcd { .. })));
+}
