@@ -17,26 +17,27 @@ pub(crate) enum AuditCommand {
 #[derive(Args)]
 pub(crate) struct TenantAuditArgs {
     /// Only requests with this outcome: ok, denied, failed or the name of a gRPC status code.
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) outcome: Option<String>,
     /// Only requests made by this user; an empty name matches unauthenticated requests.
     #[arg(long)]
     pub(crate) principal: Option<String>,
     /// Only calls of this RPC, such as KV/Put or Auth/*.
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) rpc: Option<String>,
     /// Only records at or after this time: 2026-01-31T12:30:00Z (UTC), or a prefix such as
     /// 2026-01-31.
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) since: Option<String>,
     /// Only records up to this time; 2026-01 means the end of that month.
-    #[arg(long)]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) until: Option<String>,
     /// Only requests that may concern this key, also as part of a range.
     #[arg(long, value_name = "KEY", conflicts_with = "key_prefix")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key_name: Option<String>,
     /// Only requests that may concern keys with this prefix.
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key_prefix: Option<String>,
     /// Only requests with the client certificate that has this serial number, in hexadecimal.
     #[arg(long, value_name = "SERIAL", value_parser = NonEmptyStringValueParser::new())]

@@ -4,8 +4,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsStr,
     fmt::Display,
-    fs::File,
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -13,6 +12,7 @@ use holdfast_audit::{
     Position, PublicKey,
     read::{self, VerifyOptions},
 };
+use holdfast_runtime::input;
 
 use super::{bad_arguments, items};
 use crate::{
@@ -82,13 +82,11 @@ fn position(text: &str) -> Result<Position, Failure> {
 fn public_keys(files: &[String]) -> Result<Vec<PublicKey>, Failure> {
     let mut keys = Vec::new();
     for path in items(files) {
-        let mut text = String::new();
-        let read = File::open(path)
-            .and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text));
-        if let Err(error) = read {
-            return bad_arguments(format!("cannot read the keys in {path}: {error}"));
-        }
-        let lines = text.lines().map(str::trim).enumerate();
+        let text = input::read_text(path.as_ref(), MAX_KEY_FILE_BYTES)
+            .or_else(|error| bad_arguments(format!("cannot read the keys in {path}: {error}")))?;
+        let text = text.replace("\r\n", "\n");
+        let lines = text.split(['\r', '\n']).map(str::trim).enumerate();
+        let known = keys.len();
         for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
             match line.parse() {
                 Ok(key) => keys.push(key),
@@ -96,6 +94,9 @@ fn public_keys(files: &[String]) -> Result<Vec<PublicKey>, Failure> {
                     return bad_arguments(format!("{path}:{}: {error}", number + 1));
                 }
             }
+        }
+        if keys.len() == known {
+            return bad_arguments(format!("{path} has no public key"));
         }
     }
     Ok(keys)
@@ -209,7 +210,7 @@ mod tests {
         let old = "audit.log.00000000000000000041";
         let older = "audit.log.00000000000000000007-01";
         for name in ["audit.log", old, older, "other.log", "key", "audit.log.x"] {
-            File::create(path(name)).unwrap();
+            std::fs::File::create(path(name)).unwrap();
         }
         let found = |arguments: &[PathBuf]| -> Vec<(PathBuf, Vec<PathBuf>)> {
             let logs = find_logs(arguments).unwrap();

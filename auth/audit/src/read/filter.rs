@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
 use super::{
     entry::{Entry, Kind, Text},
     key_filter::KeyFilter,
@@ -85,6 +87,14 @@ impl Filter {
 pub struct NamePattern(Pattern);
 
 impl NamePattern {
+    /// Checks that the pattern matches one of the RPCs in `known`.
+    ///
+    /// # Errors
+    /// A message with the nearest name.
+    pub fn check_rpc(&self, known: &[String]) -> Result<(), String> {
+        self.0.check_rpc(known)
+    }
+
     fn matches(&self, name: Option<&Text>) -> bool {
         match name {
             None => self.0.matches(""),
@@ -131,21 +141,24 @@ impl FromStr for TimePrefix {
     type Err = FilterError;
 
     fn from_str(text: &str) -> Result<Self, FilterError> {
-        const SHAPE: &[u8] = b"dddd-dd-ddTdd:dd:dd.ddddddZ";
+        const EARLIEST: &str = "0000-01-01T00:00:00.000000Z";
+        /// The lengths of a text that ends with a whole field or within the fraction.
+        const LENGTHS: [usize; 13] = [4, 7, 10, 13, 16, 19, 21, 22, 23, 24, 25, 26, 27];
         // Without a fraction, a time matches the whole second.
         let text = match text.strip_suffix('Z') {
-            Some(short) if text.len() < SHAPE.len() => short,
+            Some(short) if text.len() < EARLIEST.len() => short,
             _ => text,
         };
-        let fits = |(byte, expected): (u8, &u8)| match expected {
-            b'd' => byte.is_ascii_digit(),
-            _ => byte == *expected,
+        // Times are compared as text, so only the form that records have is valid.
+        let fits = |(byte, earliest): (u8, u8)| {
+            byte == earliest || byte.is_ascii_digit() && earliest.is_ascii_digit()
         };
-        if (4..=SHAPE.len()).contains(&text.len()) && text.bytes().zip(SHAPE).all(fits) {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(FilterError::Time)
+        if !LENGTHS.contains(&text.len()) || !text.bytes().zip(EARLIEST.bytes()).all(fits) {
+            return Err(FilterError::Time);
         }
+        let start = [text, &EARLIEST[text.len()..]].concat();
+        OffsetDateTime::parse(&start, &Rfc3339).map_err(|_| FilterError::Time)?;
+        Ok(Self(text.to_owned()))
     }
 }
 
@@ -162,6 +175,43 @@ pub enum FilterError {
     #[error("expected ok, denied, failed, or the name of a gRPC code such as PermissionDenied")]
     Outcome,
     /// Not a time or its first part.
-    #[error("expected a time such as 2026-11-20T10:15:00Z (UTC), or the beginning of one")]
+    #[error(
+        "expected a time such as 2026-11-20T10:15:00Z (UTC), or its first fields, such as 2026-11"
+    )]
     Time,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_that_no_record_can_have_is_refused() {
+        for valid in [
+            "2028",
+            "2028-02-29",
+            "2028-02-29T23Z",
+            "2028-02-29T23:59:59.5",
+        ] {
+            assert!(valid.parse::<TimePrefix>().is_ok(), "{valid}");
+        }
+        for invalid in [
+            "2027-1",
+            "2027-01-",
+            "2027-13",
+            "2027-02-29",
+            "2027-31-01",
+            "2027-01-08T24",
+            "2027-01-08T9",
+            "2027-01-08T10:60",
+            "2027-01-08 10:00",
+            "2027-01-08T10:00:00+01:00",
+        ] {
+            assert_eq!(
+                invalid.parse::<TimePrefix>(),
+                Err(FilterError::Time),
+                "{invalid}"
+            );
+        }
+    }
 }

@@ -6,11 +6,11 @@ mod parse;
 use crate::Keys;
 use crate::level::{Delivery, Level};
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
+use holdfast_runtime::{input, terminal::nearest};
 
 use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
@@ -68,6 +68,21 @@ impl Pattern {
             Self::Exact(text) => crate::hex::parse_uid(text),
             Self::Prefix(_) => None,
         }
+    }
+
+    /// Checks that the pattern matches one of the RPCs in `known`.
+    pub(crate) fn check_rpc(&self, known: &[String]) -> Result<(), String> {
+        if known.iter().any(|rpc| self.matches(rpc)) {
+            return Ok(());
+        }
+        let text = self.to_string();
+        // The most common mistake is a method without its service.
+        let lower_case = text.to_lowercase();
+        let mut names = known.iter().map(String::as_str);
+        let nearest = names
+            .find(|rpc| !text.is_empty() && rpc.to_lowercase().contains(&lower_case))
+            .unwrap_or_else(|| nearest(&text, known.iter().map(String::as_str)));
+        Err(format!("no RPC matches {text:?}; the nearest is {nearest}"))
     }
 
     pub(crate) fn matches(&self, text: &str) -> bool {
@@ -175,32 +190,25 @@ impl Rules {
     ///
     /// The same as [`Rules::parse`], or the file cannot be read or is larger than 1 MiB.
     pub fn load(path: &Path) -> Result<Self, RulesError> {
-        let read = || {
-            let mut text = String::new();
-            let file = File::open(path)?;
-            file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)?;
-            if text.len() as u64 > MAX_FILE_BYTES {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "more than 1 MiB",
-                ));
-            }
-            Ok(text)
-        };
-        let text = read().map_err(|source| RulesError::File {
+        let text = input::read_text(path, MAX_FILE_BYTES).map_err(|source| RulesError::File {
             path: path.to_owned(),
             source,
         })?;
         Self::parse(&text)
     }
 
-    /// RPC patterns that match none of `known` ("KV/Put", …). They are probably misspelt, and would
-    /// leave those calls unrecorded.
-    pub fn unknown_rpcs(&self, known: &[&str]) -> Vec<String> {
-        let all = self.rules.iter().flat_map(|rule| &rule.rpcs);
-        all.filter(|pattern| !known.iter().any(|rpc| pattern.matches(rpc)))
-            .map(Pattern::to_string)
-            .collect()
+    /// Checks that each pattern matches one of the RPCs in `known`, such as `KV/Put`. A misspelt one
+    /// would leave its calls unrecorded.
+    ///
+    /// # Errors
+    ///
+    /// [`RulesError::Rule`].
+    pub fn check_rpcs(&self, known: &[String]) -> Result<(), RulesError> {
+        for (rule, number) in self.rules.iter().zip(1..) {
+            let checked = rule.rpcs.iter().try_for_each(|rpc| rpc.check_rpc(known));
+            checked.map_err(|reason| RulesError::Rule { number, reason })?;
+        }
+        Ok(())
     }
 
     /// The patterns that select tenants by name, and not by UID.

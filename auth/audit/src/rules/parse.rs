@@ -13,6 +13,7 @@ use super::{
 const MAX_PATTERN_BYTES: usize = 512;
 /// Same limit as for keys in a record.
 const MAX_PREFIX_BYTES: usize = 1024;
+const EMPTY_FIELD: &str = "a field is empty: give it a value, or leave it out";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -29,10 +30,23 @@ struct RawRule {
     principal: PatternList,
     #[serde(default)]
     tenant: PatternList,
+    #[serde(default, deserialize_with = "not_null")]
     outcome: Option<RawOutcome>,
+    #[serde(default, deserialize_with = "not_null")]
     key_prefix: Option<String>,
     level: String,
+    #[serde(default, deserialize_with = "not_null")]
     delivery: Option<Delivery>,
+}
+
+/// Refuses a field without a value. A rule that ignored it would match more than was intended.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    match Option::deserialize(field)? {
+        None => Err(Error::custom(EMPTY_FIELD)),
+        value => Ok(value),
+    }
 }
 
 #[derive(Deserialize)]
@@ -63,6 +77,10 @@ impl<'de> Deserialize<'de> for PatternList {
                 Ok(PatternList(vec![text.to_owned()]))
             }
 
+            fn visit_unit<E: Error>(self) -> Result<PatternList, E> {
+                Err(Error::custom(EMPTY_FIELD))
+            }
+
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<PatternList, A::Error> {
                 let mut words = Vec::new();
                 while let Some(word) = list.next_element()? {
@@ -83,6 +101,10 @@ impl<'de> Deserialize<'de> for PatternList {
 }
 
 pub(super) fn parse(text: &str) -> Result<Rules, RulesError> {
+    // Such a file is another one, perhaps a key, and the parser's error would quote all of it.
+    if serde_norway::from_str::<serde_norway::Value>(text).is_ok_and(|value| !value.is_mapping()) {
+        return Err(RulesError::Text("expected `rules:` with a list".to_owned()));
+    }
     let yaml = || serde_norway::from_str(text).map_err(|error| error.to_string());
     // YAML is a superset of JSON, but rejects tabs as indentation.
     let document: Result<Document, String> = if text.trim_start().starts_with('{') {
@@ -91,6 +113,10 @@ pub(super) fn parse(text: &str) -> Result<Rules, RulesError> {
         yaml()
     };
     let document = document.map_err(RulesError::Text)?;
+    if document.rules.is_empty() {
+        let message = "the list is empty: to record nothing, write the rule `level: none`";
+        return Err(RulesError::Text(message.to_owned()));
+    }
     if document.rules.len() > MAX_RULES {
         let message = format!("more than {MAX_RULES} rules");
         return Err(RulesError::Text(message));
@@ -139,6 +165,10 @@ fn validate_rule(raw: RawRule, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, St
     };
     for rpc in &raw.rpc.0 {
         check_rpc(rpc)?;
+    }
+    // An empty principal has a meaning: callers without a name.
+    if raw.tenant.0.iter().any(String::is_empty) {
+        return Err(format!("tenant: {EMPTY_FIELD}"));
     }
     Ok(Rule {
         rpcs: patterns("rpc", &raw.rpc)?,
@@ -330,9 +360,38 @@ mod tests {
             [Level::Metadata]
         );
         assert!(rules.has_strict());
+    }
+
+    #[test]
+    fn an_empty_selector_is_refused_instead_of_matching_everything() {
+        for field in [
+            "key_prefix",
+            "outcome",
+            "delivery",
+            "rpc",
+            "principal",
+            "tenant",
+        ] {
+            for nothing in ["", "~", "null"] {
+                let text = format!("rules:\n- level: none\n  {field}: {nothing}\n");
+                assert_rejected(&text, &["rules[0]", "is empty"]);
+            }
+        }
+        assert_rejected(
+            "rules: [{level: keys, tenant: ''}]",
+            &["tenant", "is empty"],
+        );
+        assert_rejected("rules:\n# - level: keys\n", &["the list is empty"]);
+    }
+
+    #[test]
+    fn an_rpc_that_does_not_exist_is_refused() {
+        let text = "rules: [{rpc: ['KV/*', '*'], level: none}, {rpc: KV/Delete, level: keys}]";
+        let known = ["KV/DeleteRange".to_owned(), "Auth/UserAdd".to_owned()];
+        let error = Rules::parse(text).unwrap().check_rpcs(&known).unwrap_err();
         assert_eq!(
-            rules.unknown_rpcs(&["KV/Range", "Auth/UserAdd"]),
-            ["KV/Put"]
+            error.to_string(),
+            "audit rules: rule 2: no RPC matches \"KV/Delete\"; the nearest is KV/DeleteRange"
         );
     }
 }

@@ -11,7 +11,7 @@ mod settings;
 
 pub use client::record_refused_client;
 pub use peer::PeerAudit;
-pub use settings::{config, short_name};
+pub use settings::{config, recorded_rpcs, short_name};
 
 use holdfast_proto::Rpc;
 

@@ -25,6 +25,13 @@ pub fn short_name(rpc: Rpc) -> String {
     format!("{service}/{}", rpc.method())
 }
 
+/// All values of the field `rpc` of a record.
+pub fn recorded_rpcs() -> Vec<String> {
+    let others = PEER_RPCS.into_iter().chain([CONNECT]).map(str::to_owned);
+    let of_clients = Rpc::ALL.iter().copied().map(short_name);
+    of_clients.chain(others).collect()
+}
+
 /// The audit log's configuration.
 ///
 /// # Errors
@@ -55,12 +62,7 @@ pub fn config(
     }
     if let Some(path) = &audit.rules_file {
         auditor_config.rules = Rules::load(path)?;
-        let known: Vec<String> = Rpc::ALL.iter().map(|rpc| short_name(*rpc)).collect();
-        let known = known.iter().map(String::as_str);
-        let known: Vec<&str> = known.chain(PEER_RPCS).chain([CONNECT]).collect();
-        for pattern in auditor_config.rules.unknown_rpcs(&known) {
-            tracing::warn!(%pattern, "audit rule matches no known RPC");
-        }
+        auditor_config.rules.check_rpcs(&recorded_rpcs())?;
         for pattern in auditor_config
             .rules
             .tenant_names()

@@ -12,9 +12,12 @@ use crate::calls::stream::ResponseStream;
 use crate::grpc::requirements::{PolicyOnly, check_duty};
 use bytes::Bytes;
 use futures::future::join_all;
-use holdfast_audit::{read::GapCause, time_text};
+use holdfast_audit::read::{GapCause, NamePattern};
+use holdfast_audit::time_text;
 use holdfast_auth::Duty;
+use holdfast_certs::{decimal_serial, is_surely_decimal};
 use holdfast_login::Identified;
+use holdfast_node::audit::recorded_rpcs;
 use holdfast_node::cluster::AuditSearch;
 use holdfast_peer::CallError;
 use holdfast_proto::peer::{AuditGap, AuditRecord, AuditRequest, AuditResponse};
@@ -106,6 +109,12 @@ impl ClusterSearch {
             return Err(Status::invalid_argument(format!(
                 "etcdserver: principal, rpc, key and certificate must have at most {PATTERN_BYTES_MAX} bytes"
             )));
+        }
+        // An unknown name would look like an RPC that was never called.
+        if let Some(rpc) = &wire.rpc {
+            NamePattern::from(rpc.as_str())
+                .check_rpc(&recorded_rpcs())
+                .map_err(|reason| Status::invalid_argument(format!("etcdserver: {reason}")))?;
         }
         // Times are prefixes that stand for a whole period: `since` 10:30 is not later than `until`
         // 10, which includes 10:59.
@@ -327,6 +336,13 @@ impl MemberSearch {
 fn normalize_serial(text: &str) -> Result<String, Status> {
     if text.is_empty() {
         return Ok(String::new());
+    }
+    if is_surely_decimal(text)
+        && let Some(hex) = decimal_serial(text)
+    {
+        return Err(Status::invalid_argument(format!(
+            "etcdserver: certificate {text:?} seems to be decimal: give {hex}, or write a hexadecimal number with colons"
+        )));
     }
     holdfast_certs::normalize_serial(text).ok_or_else(|| {
         Status::invalid_argument(format!(
