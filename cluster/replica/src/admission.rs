@@ -5,8 +5,9 @@
 //! permissions.
 
 use bytes::Bytes;
-use holdfast_auth::{AuthChange, Caller};
+use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_consensus::Admission;
+use holdfast_state::request::{Op, Txn};
 use holdfast_state::{Command, ImportStep, RollbackStep, Tenant, TenantChange, Tenants};
 use holdfast_storage::level::newest_level;
 use std::sync::Arc;
@@ -104,8 +105,18 @@ fn may_member_propose(command: &Command, from: u64) -> bool {
         Command::RaiseAlarm(alarm) => alarm.member == from,
         // The member that resets a tenant copies its revocations, which grant nothing.
         Command::Auth(AuthChange::Revoke(_)) => true,
+        // The member of a lock's waiter deletes its key after the waiter has lost its permission.
+        Command::Txn(txn) => deletes_one_key_at_most(txn),
         Command::Compact { .. }
         | Command::Auth(AuthChange::UpgradePassword { .. } | AuthChange::RecordWriters) => true,
+        _ => false,
+    }
+}
+
+fn deletes_one_key_at_most(txn: &Txn) -> bool {
+    match Vec::from_iter(txn.arms())[..] {
+        [Op::DeleteRange(delete)] => matches!(delete.keys, KeyRange::Point(_)),
+        [Op::Txn(inner)] => deletes_one_key_at_most(inner),
         _ => false,
     }
 }

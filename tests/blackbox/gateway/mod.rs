@@ -17,12 +17,12 @@ mod credentials;
 #[cfg(feature = "all")]
 mod differential;
 #[cfg(feature = "all")]
-mod elections;
+pub(crate) mod elections;
 #[cfg(feature = "all")]
 mod encoding;
 #[cfg(feature = "all")]
 mod floods;
-mod locks;
+pub(crate) mod locks;
 #[cfg(feature = "all")]
 mod origins;
 #[cfg(feature = "all")]

@@ -256,6 +256,9 @@ async fn a_waiter_and_an_observer_fail_at_once_when_their_permission_is_revoked(
             let texts = [DENIED, "etcdserver: invalid auth token"];
             assert!(texts.contains(&status.message()), "{status:?}");
         }
+        // The keys would otherwise own the lock next, and block it while their lease lives.
+        until_exists(root, "a/2", false).await;
+        until_exists(root, "b/2", false).await;
         root.revoke(1).await.unwrap();
         // The lease of a deleted user expires by itself.
         if loss != "user" {

@@ -58,19 +58,16 @@ impl<'a> ElectionService<'a> {
         let CampaignRequest { name, lease, value } = wire;
         let elected = call.run(async {
             let mut queue_entry =
-                enqueue(self.connection, &call, name.clone(), lease, value.clone()).await?;
+                enqueue(self.connection, &call, name.clone(), lease, Some(value)).await?;
             let leader = LeaderKey {
                 name,
                 key: queue_entry.key(),
                 rev: queue_entry.revision,
                 lease: queue_entry.lease,
             };
-            if queue_entry.has_other_value {
-                boxed(self.replace_value(&call, &leader, value)).await?;
-            }
             queue_entry.wait("election: session is expired").await?;
             Ok(EncodedResponse::new(CampaignResponse {
-                header: queue_entry.header,
+                header: Some(queue_entry.header),
                 leader: Some(leader),
             }))
         });

@@ -2,7 +2,15 @@
 //! package, so that clients which use that package wait in the same queue.
 //!
 //! Each client has the key `<name>/<lease in hex>`. The oldest key below `<name>/` is the owner's.
+//!
+//! A call that fails must delete its key, or the key would later own the lock, and nobody would
+//! release it. But a client that tries again, perhaps on another member, shares that key, and may
+//! have been told that it owns the lock. So each call writes the key, and *the last writer decides*:
+//!
+//! * A call succeeds only if the key's last write is its own. Otherwise it writes the key again.
+//! * A call that fails deletes the key only if the last write is its own: see [`Cleanup`].
 
+use super::cleanup::Cleanup;
 use super::key_observer::{KeyObserver, RequiredRanges, first_key, get};
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
@@ -20,8 +28,7 @@ use holdfast_api::grpc::{from_wire, status};
 use holdfast_auth::Verb;
 use holdfast_consensus::Failure;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_proto::mvccpb::KeyValue;
-use holdfast_state::{Command, CommandResponse};
+use holdfast_state::{Command, CommandResponse, request::Txn};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 use pb::watch_create_request::FilterType;
@@ -30,8 +37,6 @@ use tonic::{Code, Status};
 
 /// TTL of the lease for a client that names none, as in etcd.
 const DEFAULT_TTL_SECS: i64 = 60;
-/// A further attempt to delete a waiter's key is needed only if the owner has just changed.
-const DELETE_ATTEMPTS: usize = 16;
 
 /// Gives an error of the Lock and Election services the code that it has in etcd. Errors after
 /// which a client should try again keep theirs.
@@ -83,6 +88,16 @@ pub(crate) fn put(key: &Bytes, value: Bytes, lease: i64) -> Op {
     })
 }
 
+/// A put that changes only the revision and the version of an existing key.
+fn touch(key: &Bytes) -> Op {
+    Op::RequestPut(pb::PutRequest {
+        key: key.clone(),
+        ignore_value: true,
+        ignore_lease: true,
+        ..pb::PutRequest::default()
+    })
+}
+
 pub(crate) fn delete(key: &Bytes) -> Op {
     Op::RequestDeleteRange(pb::DeleteRangeRequest {
         key: key.clone(),
@@ -111,23 +126,12 @@ pub(crate) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnReques
 
 /// A client's key in a queue, and the means to read the queue.
 #[derive(Clone)]
-struct QueueKey {
-    observer: KeyObserver,
-    name: Bytes,
-    key: Bytes,
+pub(super) struct QueueKey {
+    pub(super) observer: KeyObserver,
+    pub(super) name: Bytes,
+    pub(super) key: Bytes,
     /// The call counts as a stream until its key is deleted.
     stream: Arc<StreamSlot>,
-}
-
-/// What must happen to a key if its call ends now.
-#[derive(Clone)]
-enum Cleanup {
-    /// Nothing: the key owns the queue, or does not exist.
-    Keep,
-    /// The key must be deleted. Has its create revision, and the older key that it waits for.
-    Waiting(i64, Box<KeyValue>),
-    /// The key must be deleted if it exists: the transaction that creates it may be in flight.
-    Unknown,
 }
 
 /// A call's entry in a queue. If it is dropped while it waits, its key is deleted.
@@ -137,19 +141,18 @@ pub(crate) struct QueueEntry {
     pub(crate) lease: i64,
     /// The create revision of the key.
     pub(crate) revision: i64,
-    /// The header of the transaction that created or found the key.
-    pub(crate) header: Option<pb::ResponseHeader>,
-    /// Whether the key existed already, with another value.
-    pub(crate) has_other_value: bool,
+    /// The header of this call's write of the key.
+    pub(crate) header: pb::ResponseHeader,
 }
 
-/// Creates the key of a lease in a queue, unless it exists.
+/// Writes the key of a lease in a queue. An existing key keeps its position, and without a `value`
+/// also its value.
 pub(crate) async fn enqueue(
     connection: &Arc<Connection>,
     call: &Call<'_>,
     name: Bytes,
     lease: i64,
-    value: Bytes,
+    value: Option<Bytes>,
 ) -> Result<QueueEntry, Status> {
     let id = if lease == 0 {
         LeaseService::new(connection).fresh_lease_id()
@@ -166,40 +169,57 @@ pub(crate) async fn enqueue(
         let ttl = DEFAULT_TTL_SECS;
         boxed(LeaseService::new(connection).grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
     }
-    let txn = pb::TxnRequest {
-        failure: vec![get(single_key(&key))],
-        ..if_created_at(&key, 0, put(&key, value.clone(), id))
+    // Without a majority, the write below could time out and still be committed later. A read
+    // fails without leaving anything behind.
+    connection.linearizable().await?;
+    let rewrite = match &value {
+        Some(value) => put(&key, value.clone(), id),
+        None => touch(&key),
     };
-    let mut queue_entry = QueueEntry {
+    let txn = pb::TxnRequest {
+        failure: vec![
+            get(single_key(&key)),
+            pb::RequestOp {
+                request: Some(rewrite),
+            },
+        ],
+        ..if_created_at(&key, 0, put(&key, value.unwrap_or_default(), id))
+    };
+    let mut entry = QueueEntry {
         key: QueueKey {
             observer,
             name,
             key,
             stream,
         },
-        cleanup: Cleanup::Unknown,
+        cleanup: Cleanup::UnlessOwner,
         lease: id,
         revision: 0,
-        header: None,
-        has_other_value: false,
+        header: pb::ResponseHeader::default(),
     };
-    let txn_response = boxed(KvService::new(connection).execute_txn(call, txn)).await;
-    let txn_response = txn_response
-        .inspect_err(|_| queue_entry.cleanup = Cleanup::Keep)?
-        .decode()?;
+    let written = boxed(KvService::new(connection).execute_txn(call, txn)).await;
+    if written
+        .as_ref()
+        .is_err_and(|status| !may_be_committed(status))
+    {
+        entry.cleanup = Cleanup::Keep;
+    }
+    let written = written?.decode()?;
     CallAudit::new(connection).record_waiting(call.audit());
-    let existing = txn_response
-        .responses
-        .into_iter()
-        .next()
-        .and_then(first_key);
-    queue_entry.header = txn_response.header;
-    queue_entry.revision = match &existing {
-        Some(existing) => existing.create_revision,
-        None => txn_response.header.ok_or_else(unexpected_result)?.revision,
-    };
-    queue_entry.has_other_value = existing.is_some_and(|existing| existing.value != value);
-    Ok(queue_entry)
+    entry.header = written.header.ok_or_else(unexpected_result)?;
+    match written.responses.into_iter().next().and_then(first_key) {
+        Some(existing) => entry.revision = existing.create_revision,
+        None => {
+            entry.revision = entry.header.revision;
+            entry.cleanup = Cleanup::IfWrittenAt(entry.header.revision);
+        }
+    }
+    Ok(entry)
+}
+
+/// Whether a write that has failed with this error may take effect nevertheless.
+pub(super) fn may_be_committed(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
 impl QueueEntry {
@@ -207,8 +227,8 @@ impl QueueEntry {
         self.key.key.clone()
     }
 
-    /// Waits until the key is the oldest of its queue, and returns the header of the read that
-    /// shows it.
+    /// Waits until the key is the oldest of its queue, and returns the header of the read or write
+    /// that shows it.
     ///
     /// # Errors
     /// `lost_message` is the text of the error if the key is deleted meanwhile.
@@ -219,12 +239,14 @@ impl QueueEntry {
         let waited = self.wait_for_turn(lost_message).await;
         // Delete the key before responding, because a member that stops cannot do so later. Without
         // a leader, that would only delay the error.
-        match waited.as_ref().err().map(status::failure_of) {
-            None => {}
-            Some(Some(Failure::NoLeader)) => return waited,
-            Some(_) => boxed(self.key.clone().leave(self.cleanup.clone())).await,
+        let is_settled = match waited.as_ref().err().map(status::failure_of) {
+            None => true,
+            Some(Some(Failure::NoLeader)) => false,
+            Some(_) => boxed(self.cleanup.attempt(&self.key)).await,
+        };
+        if is_settled {
+            self.cleanup = Cleanup::Keep;
         }
-        self.cleanup = Cleanup::Keep;
         waited
     }
 
@@ -238,14 +260,19 @@ impl QueueEntry {
                 .observer
                 .read([key.own_range(), key.older_than(self.revision)]);
             let (header, [own, predecessor]) = boxed(read).await?;
-            if own.is_none_or(|own| own.create_revision != self.revision) {
+            let Some(own) = own.filter(|own| own.create_revision == self.revision) else {
                 self.cleanup = Cleanup::Keep;
                 return Err(Status::unknown(lost_message));
-            }
-            let Some(predecessor) = predecessor else {
-                return Ok(header);
             };
-            self.cleanup = Cleanup::Waiting(self.revision, predecessor.clone().into());
+            let Some(predecessor) = predecessor else {
+                if own.mod_revision == self.header.revision {
+                    return Ok(header);
+                }
+                let header = boxed(key.write_again(self.revision)).await?;
+                return header.ok_or_else(|| Status::unknown(lost_message));
+            };
+            // The key has never owned the queue, so no earlier call has succeeded with it.
+            self.cleanup = Cleanup::IfWrittenAt(self.header.revision);
             // Each waiter watches only the key before its own, so an unlock wakes one of them.
             let deletions = [key.key.clone(), predecessor.key].map(|key| pb::WatchCreateRequest {
                 key,
@@ -261,19 +288,11 @@ impl QueueEntry {
 impl Drop for QueueEntry {
     fn drop(&mut self) {
         // At shutdown, the runtime may be gone.
-        let is_stopping = *self
-            .key
-            .observer
-            .connection
-            .node()
-            .lifecycle
-            .shutdown
-            .borrow();
-        if matches!(self.cleanup, Cleanup::Keep) || is_stopping {
+        if matches!(self.cleanup, Cleanup::Keep) || self.key.is_member_stopping() {
             return;
         }
         // Poll once here, so that the deletion is proposed before the client's next request.
-        let mut leaving = boxed(self.key.clone().leave(self.cleanup.clone()));
+        let mut leaving = boxed(self.cleanup.complete(self.key.clone()));
         if leaving.as_mut().now_or_never().is_none() {
             tokio::spawn(leaving);
         }
@@ -281,7 +300,11 @@ impl Drop for QueueEntry {
 }
 
 impl QueueKey {
-    fn own_range(&self) -> pb::RangeRequest {
+    pub(super) fn is_member_stopping(&self) -> bool {
+        *self.observer.connection.node().lifecycle.shutdown.borrow()
+    }
+
+    pub(super) fn own_range(&self) -> pb::RangeRequest {
         pb::RangeRequest {
             keys_only: true,
             ..single_key(&self.key)
@@ -298,62 +321,28 @@ impl QueueKey {
         }
     }
 
-    /// Deletes the key of a client that no longer waits, so that the key does not block the queue.
-    /// If the deletion fails, the key stays until its lease ends.
-    async fn leave(self, cleanup: Cleanup) {
-        if let Err(status) = self.delete_unless_owner(cleanup).await {
-            tracing::debug!(%status, "cannot delete the key of a client that stopped waiting");
-        }
+    /// Makes this call the last writer of the key with this create revision. `None` if the key has
+    /// been deleted.
+    async fn write_again(&self, revision: i64) -> Result<Option<pb::ResponseHeader>, Status> {
+        let txn = if_created_at(&self.key, revision, touch(&self.key));
+        let written = self.write(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
+        let connection = &self.observer.connection;
+        Ok(written
+            .await?
+            .map(|revision| connection.header_at(revision)))
     }
 
-    /// Deletes the key, but only while an older one exists. An owner's key must stay, however late
-    /// this runs: its client may have tried again, also on another member, and been told that it
-    /// owns the queue.
-    async fn delete_unless_owner(&self, cleanup: Cleanup) -> Result<(), Status> {
-        let (mut revision, mut older) = match cleanup {
-            Cleanup::Keep => return Ok(()),
-            Cleanup::Waiting(revision, older) => (revision, Some(*older)),
-            // No key has the create revision -1, so the first attempt deletes nothing. But it is
-            // applied after the transaction in flight, whose result the read below then sees.
-            Cleanup::Unknown => (-1, None),
-        };
-        for _ in 0..DELETE_ATTEMPTS {
-            let mut txn = if_created_at(&self.key, revision, delete(&self.key));
-            let exists = older.map(|older| created_at(&older.key, older.create_revision));
-            txn.compare.extend(exists);
-            if self.commit(txn).await? {
-                break;
-            }
-            // Compare with the owner's key next, because the waiters in between may all be leaving.
-            let queue = pb::RangeRequest {
-                keys_only: true,
-                ..queue_of(&self.name)
-            };
-            let (_, [Some(own), Some(owner)]) =
-                self.observer.read([self.own_range(), queue]).await?
-            else {
-                break;
-            };
-            // Keep the key if a later call has created it again, or if it now owns the queue.
-            let is_same = revision < 0 || revision == own.create_revision;
-            if !is_same || owner.create_revision == own.create_revision {
-                break;
-            }
-            (revision, older) = (own.create_revision, Some(owner));
-        }
-        Ok(())
-    }
-
-    /// Returns whether the comparisons held.
-    async fn commit(&self, txn: pb::TxnRequest) -> Result<bool, Status> {
-        let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
-        let command = self.observer.authorize(command)?;
+    /// Executes a transaction as the client. Returns the revision if the comparisons held.
+    pub(super) async fn write(&self, txn: Txn) -> Result<Option<i64>, Status> {
+        let command = self.observer.authorize(Command::Txn(txn))?;
         let (connection, account) = (&self.observer.connection, &self.observer.account);
         match TenantWriter::new(connection)
             .write(account, command)
             .await?
         {
-            (CommandResponse::Txn(response), _) => Ok(response.succeeded),
+            (CommandResponse::Txn(response), _) => {
+                Ok(response.succeeded.then_some(response.revision))
+            }
             _ => Err(unexpected_result()),
         }
     }

@@ -4,7 +4,6 @@ use super::key_queue::{delete, enqueue, with_etcd_code};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::grpc::kv::KvService;
-use bytes::Bytes;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, etcdserverpb as pb, v3lockpb};
 use std::sync::Arc;
@@ -31,7 +30,7 @@ impl<'a> LockService<'a> {
         let (call, wire) = Call::begin(self.connection, Rpc::Lock, request).await;
         let locked = call.run(async {
             let mut queue_entry =
-                enqueue(self.connection, &call, wire.name, wire.lease, Bytes::new()).await?;
+                enqueue(self.connection, &call, wire.name, wire.lease, None).await?;
             let header = queue_entry.wait("mutex: session is expired").await?;
             Ok(EncodedResponse::new(v3lockpb::LockResponse {
                 header: Some(header),
