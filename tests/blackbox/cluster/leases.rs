@@ -341,3 +341,35 @@ async fn canceled_calls_on_a_follower_do_not_end_its_connection_to_the_leader() 
     let lost = log.wait_after(mark, "lost the stream to a member", Duration::ZERO);
     assert_eq!(lost, None);
 }
+
+/// The holder revokes its lease and a successor takes the id, just as the lease expires. The leader
+/// has applied neither when it decides to revoke the lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_expiry_of_a_lease_does_not_end_the_next_lease_with_its_id() {
+    holdfast_only!();
+    let (mut cluster, members) = start_three(ClusterOptions::new().steady());
+    let leader = cluster.leader().await;
+    let (raw, followers) = (&members[leader], [(leader + 1) % 3, (leader + 2) % 3]);
+    let granted = raw.grant(grant(1, 7)).await.unwrap();
+    let expiry = tokio::time::Instant::now() + Duration::from_secs(granted.ttl.unsigned_abs());
+    let at = |millis| {
+        tokio::time::sleep_until(expiry - Duration::from_secs(1) + Duration::from_millis(millis))
+    };
+    at(500).await;
+    followers.into_iter().for_each(|index| cluster.pause(index));
+    let successor = async {
+        at(700).await;
+        raw.grant(grant(600, 7)).await
+    };
+    let resume = async {
+        // The leader looks for expired leases twice a second.
+        at(2_000).await;
+        followers
+            .into_iter()
+            .for_each(|index| cluster.resume(index));
+    };
+    let (_, successor, ()) = tokio::join!(raw.revoke(7), successor, resume);
+    successor.unwrap();
+    raw.put(put_leased("lock", "successor", 7)).await.unwrap();
+    assert_eq!(ttl(raw, 7).await.granted_ttl, 600);
+}

@@ -7,9 +7,10 @@ use super::requirements::LeaseAccess;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
-use crate::calls::errors::unexpected_result;
+use crate::calls::errors::{refuse, unexpected_result};
 use crate::calls::reader::{ReadFailure, TenantReader};
 use crate::calls::stream::{ResponseStream, stream_end_or_drain};
+use crate::calls::tasks::boxed;
 use crate::calls::work::{LONG_RANGE_BYTES, ReadCost};
 use crate::calls::writer::TenantWriter;
 use holdfast_api::grpc::status;
@@ -17,10 +18,13 @@ use holdfast_auth::{Access, Caller, Denied, KeyRange, Verb};
 use holdfast_connections::request_body::RequestStream;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
+use holdfast_node::state::lease_expiry;
 use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_runtime::shares::Resource;
-use holdfast_state::{Command, CommandResponse, LeaseLife, RequestKind, Tenant, caller_bytes};
+use holdfast_state::{
+    Command, CommandResponse, LeaseLife, Refusal, RequestKind, Tenant, caller_bytes,
+};
 use keep_alive::KeepAliveStream;
 use leader::{LEADER_RETRY_DELAY, LeaderCalls, current_leader, not_leader};
 use std::sync::Arc;
@@ -82,6 +86,9 @@ impl<'a> LeaseService<'a> {
             ttl: wire.ttl.max(self.minimum_ttl_secs()),
         };
         let command = call.authorize(command).await?;
+        if wire.id != 0 {
+            boxed(self.check_id_is_free(command.caller(), id)).await?;
+        }
         match self.writer.commit(call, command).await? {
             CommandResponse::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
                 header: Some(self.connection.header_at(revision)),
@@ -90,6 +97,20 @@ impl<'a> LeaseService<'a> {
                 error: String::new(),
             }),
             _ => Err(unexpected_result()),
+        }
+    }
+
+    /// Refuses an id that a client has chosen while the previous lease with that id can still be
+    /// revoked by the leader: see [`lease_expiry::time_to_live`].
+    async fn check_id_is_free(&self, caller: &Caller, id: i64) -> Result<(), Status> {
+        if self.ttl_at_leader(caller, id).await?.is_none() {
+            return Ok(());
+        }
+        // The leader may not have applied a revocation that a follower has acknowledged.
+        self.connection.linearizable().await?;
+        match self.ttl_at_leader(caller, id).await? {
+            Some(_) => Err(refuse(Refusal::LeaseExists)),
+            None => Ok(()),
         }
     }
 
@@ -330,14 +351,7 @@ impl<'a> LeaseService<'a> {
         loop {
             let leader = current_leader(node).await?;
             let response = if leader == node.identity.member {
-                let times = self
-                    .tenant
-                    .leases
-                    .time_to_live(id, false, node.state.clock.now())
-                    .map(|(time, _)| LeaseTimes {
-                        granted_secs: time.granted_secs,
-                        remaining_secs: time.remaining_secs(),
-                    });
+                let times = lease_expiry::time_to_live(node, self.tenant, id).await;
                 if node.raft.status.leads() {
                     Ok(times)
                 } else {
