@@ -98,6 +98,10 @@ pub const MIGRATION_HEADER: &str = "holdfast-migration";
 /// may omit the data of those that are in quarantine.
 pub const EXCLUDE_DAMAGED_HEADER: &str = "holdfast-exclude-damaged";
 
+/// With this header, a Snapshot has the member's own state if the member cannot reach a majority.
+/// It may then lack acknowledged writes.
+pub const ALLOW_STALE_HEADER: &str = "holdfast-allow-stale";
+
 /// With the value `true`, MemberRemove also removes a member with the last good copy of a tenant.
 /// etcd's request has no field for that.
 pub const FORCE_HEADER: &str = "holdfast-force";

@@ -17,6 +17,10 @@ pub(crate) enum SnapshotCommand {
         /// Leave out the data of these tenants, separated by commas, if they are in quarantine.
         #[arg(long, value_name = "NAMES")]
         exclude_damaged: Option<String>,
+        /// Save the member's own state even if it cannot reach a majority. The file may then lack
+        /// acknowledged writes.
+        #[arg(long)]
+        allow_stale: bool,
     },
     /// Verify a snapshot file and show its contents.
     ///

@@ -164,7 +164,11 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
             SnapshotCommand::Save {
                 file,
                 exclude_damaged,
-            } => snapshot::save(&context()?, file.as_ref(), exclude_damaged.as_deref()).await,
+                allow_stale,
+            } => {
+                let headers = snapshot::headers(exclude_damaged.as_deref(), *allow_stale)?;
+                snapshot::save(&context()?, file.as_ref(), &headers).await
+            }
             SnapshotCommand::Status { file } => snapshot::status(file.as_ref(), style),
             SnapshotCommand::Verify(args) => restore::verify(args).await,
             SnapshotCommand::Restore(args) => restore::cluster(args).await,

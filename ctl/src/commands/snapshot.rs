@@ -2,12 +2,13 @@
 
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
-use holdfast_proto::EXCLUDE_DAMAGED_HEADER;
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use holdfast_proto::{ALLOW_STALE_HEADER, EXCLUDE_DAMAGED_HEADER};
 use holdfast_runtime::terminal::escape_controls;
-use tonic::{Request, Status, Streaming, metadata::AsciiMetadataValue};
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::{Request, Status, Streaming};
 
-use super::Context;
+use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
     connect::Link,
@@ -31,18 +32,32 @@ pub(super) fn status(file: &Path, style: Style) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The headers for the flags of `snapshot save`. etcd's request has no fields.
+pub(super) fn headers(excluded: Option<&str>, allow_stale: bool) -> Result<MetadataMap, Failure> {
+    let mut headers = MetadataMap::new();
+    if let Some(names) = excluded {
+        let names = AsciiMetadataValue::try_from(names)
+            .or_else(|_| bad_arguments("--exclude-damaged takes names of tenants"))?;
+        headers.insert(EXCLUDE_DAMAGED_HEADER, names);
+    }
+    if allow_stale {
+        headers.insert(ALLOW_STALE_HEADER, AsciiMetadataValue::from_static("true"));
+    }
+    Ok(headers)
+}
+
 pub(super) async fn save(
     context: &Context<'_>,
     path: &Path,
-    excluded: Option<&str>,
+    headers: &MetadataMap,
 ) -> Result<(), Failure> {
-    until_interrupted(save_file(context, path, excluded)).await
+    until_interrupted(save_file(context, path, headers)).await
 }
 
 async fn save_file(
     context: &Context<'_>,
     path: &Path,
-    excluded: Option<&str>,
+    headers: &MetadataMap,
 ) -> Result<(), Failure> {
     let endpoints = &context.client.globals().endpoints;
     if endpoints.len() != 1 {
@@ -55,11 +70,11 @@ async fn save_file(
     // A snapshot can take long, so the timeout applies only if the user has set it.
     let version = if context.client.globals().command_timeout_given {
         let limit = context.client.globals().command_timeout;
-        tokio::time::timeout(limit, receive(context, &mut part, excluded))
+        tokio::time::timeout(limit, receive(context, &mut part, headers))
             .await
             .unwrap_or_else(|_| Err(interrupted(DEADLINE)))?
     } else {
-        receive(context, &mut part, excluded).await?
+        receive(context, &mut part, headers).await?
     };
     part.finish(path)?;
 
@@ -77,21 +92,14 @@ async fn save_file(
 async fn receive(
     context: &Context<'_>,
     part: &mut PartFile,
-    excluded: Option<&str>,
+    headers: &MetadataMap,
 ) -> Result<String, Failure> {
     let refused =
         |status: &Status| interrupted(status_text(status)).with_advice(refusal::advice(status));
-    let excluded = excluded.map(AsciiMetadataValue::try_from).transpose();
-    let excluded = excluded.map_err(|_| {
-        Failure::new(
-            Exit::BadArguments,
-            "--exclude-damaged takes names of tenants",
-        )
-    })?;
     let link = context.client.connect_any().await?;
     let opened = context
         .client
-        .send_without_timeout(link, |link| open(link, excluded.clone()))
+        .send_without_timeout(link, |link| open(link, headers.clone()))
         .await;
     let (mut first, mut stream) = opened.map_err(|error| refused(&error.into()))?;
     let mut version = String::new();
@@ -121,13 +129,10 @@ async fn receive(
 /// Starts a snapshot. It succeeds once the first chunk has arrived.
 async fn open(
     link: Link,
-    excluded: Option<AsciiMetadataValue>,
+    headers: MetadataMap,
 ) -> Result<(Option<SnapshotResponse>, Streaming<SnapshotResponse>), Status> {
     let mut request = Request::new(SnapshotRequest {});
-    if let Some(names) = excluded {
-        request.metadata_mut().insert(EXCLUDE_DAMAGED_HEADER, names);
-    }
-    let request = request;
+    *request.metadata_mut() = headers;
     let mut stream = link.maintenance().snapshot(request).await?.into_inner();
     Ok((stream.message().await?, stream))
 }

@@ -34,6 +34,8 @@ mod long_apply;
 #[cfg(feature = "all")]
 mod lost_data;
 #[cfg(feature = "all")]
+mod lost_majority;
+#[cfg(feature = "all")]
 mod members;
 #[cfg(feature = "all")]
 mod quota_alarms;

@@ -255,11 +255,16 @@ impl<'a> MaintenanceService<'a> {
         }
         let mut guard = call.guard();
         let open = async {
-            snapshot::catch_up(self.connection).await;
-            call.authorize(PolicyOnly).await
+            let allows_stale = snapshot::allows_stale(self.connection, request.metadata());
+            let is_current = snapshot::catch_up(self.connection, allows_stale).await;
+            call.authorize(PolicyOnly).await?;
+            if !is_current {
+                snapshot::check_stale(allows_stale)?;
+            }
+            Ok(())
         };
         match call.open(open).await {
-            Ok(_) => {
+            Ok(()) => {
                 let identity = call.identity()?.clone();
                 Ok(snapshot::stream(
                     self.connection.clone(),

@@ -14,9 +14,10 @@ use bytes::Bytes;
 use holdfast_auth::Duty;
 use holdfast_backup::file::encryption::KeySet;
 use holdfast_backup::file::{ExportError, Layout, ReadAt, SpareFile, TemporaryFile};
+use holdfast_config::Profile;
 use holdfast_login::Identified;
 use holdfast_node::version;
-use holdfast_proto::{EXCLUDE_DAMAGED_HEADER, etcdserverpb as pb};
+use holdfast_proto::{ALLOW_STALE_HEADER, EXCLUDE_DAMAGED_HEADER, etcdserverpb as pb};
 use holdfast_runtime::shares::Resource;
 use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::Tenant;
@@ -55,18 +56,34 @@ pub(crate) const NO_BACKUP_KEY: &str = "a snapshot of default must contain the o
     Give all members the same --backup-key-file (`openssl rand -hex 32`), or --snapshot-default-only to leave those tenants out";
 
 /// Waits for the writes and revocations that other members have acknowledged, which even the leader
-/// may not have applied. A member without a quorum must still save what it has, as in etcd.
-pub(super) async fn catch_up(connection: &Connection) {
+/// may not have applied. Returns whether this member has them all.
+pub(super) async fn catch_up(connection: &Connection, allows_stale: bool) -> bool {
     let raft = &connection.node().raft;
-    if connection.may_lag()
-        && raft.status.leader() != 0
-        && !matches!(
+    if allows_stale && raft.status.leader() == 0 {
+        return false;
+    }
+    raft.status.leads_alone()
+        || matches!(
             tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable()).await,
             Ok(Ok(()))
         )
-    {
-        tracing::warn!("cannot catch up with the cluster; a snapshot may lack the latest writes");
+}
+
+/// Whether a member without a majority may save what it has. In etcd it always does.
+pub(super) fn allows_stale(connection: &Connection, metadata: &MetadataMap) -> bool {
+    connection.node().identity.profile == Profile::Etcd || metadata.contains_key(ALLOW_STALE_HEADER)
+}
+
+/// Decides about the snapshot of a member that could not [`catch_up`].
+pub(super) fn check_stale(allows_stale: bool) -> Result<(), Status> {
+    if !allows_stale {
+        return Err(Status::unavailable(
+            "etcdserver: snapshot: this member cannot confirm with a majority that it has all writes; try another member, \
+             or save its own state with `holdfastctl snapshot save --allow-stale`",
+        ));
     }
+    tracing::warn!("cannot catch up with the cluster; a snapshot may lack the latest writes");
+    Ok(())
 }
 
 /// Streams a snapshot. A blocking thread waits for the client for at most [`CLIENT_WAIT_MAX`].
