@@ -125,6 +125,7 @@ fn obstacle_advice(
             "the certificate of {target} is not valid before {}: check the clocks of this machine and of the CA",
             utc(*at)
         ),
+        Obstacle::ServerUnsupported(limit) => format!("cannot verify {target}: {limit}"),
         Obstacle::CertificateRequired => {
             "the server wants a client certificate: give --cert and --key".to_owned()
         }

@@ -88,7 +88,7 @@ pub(crate) struct LimitArgs {
     #[arg(value_name = "LIMIT=VALUE")]
     pub(crate) limits: Vec<String>,
     /// Name of a limit to remove. Can be repeated.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) reset: Vec<String>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::go_syntax::parse_duration;
 
@@ -58,7 +58,7 @@ pub(crate) enum CertCommand {
     /// rest and fails.
     List {
         /// Only the certificates of this user.
-        #[arg(value_name = "USER")]
+        #[arg(value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
         name: Option<String>,
     },
     /// Refuse certificates, or a subject of an issuer, in your tenant.
@@ -67,7 +67,7 @@ pub(crate) enum CertCommand {
     /// list belongs to the tenant, and is part of its backups and moves.
     Revoke(RevokeArgs),
     /// Take a revocation back, or remove those of expired certificates from a full list.
-    Unrevoke(RevocationArgs),
+    Unrevoke(UnrevokeArgs),
     /// List the revocations of your tenant.
     ListRevoked,
     /// Show whom certificates identify, and when they end.
@@ -93,12 +93,26 @@ pub(crate) struct RevokeArgs {
     /// --serial seems to be decimal.
     #[arg(long)]
     pub(crate) allow_unknown: bool,
+    /// With --crl: the certificate of the CA that has signed a list, if the tenant does not know
+    /// it, as for an intermediate CA without recent clients.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "serial", "all_of", "subject"])]
+    pub(crate) issuer: Vec<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct UnrevokeArgs {
+    #[command(flatten)]
+    pub(crate) target: RevocationArgs,
+    /// With --crl: the certificate of the CA that has signed a list, if the tenant does not know
+    /// it, as for an intermediate CA without recent clients.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "serial", "all_of", "subject"])]
+    pub(crate) issuer: Vec<PathBuf>,
 }
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct RevocationArgs {
-    /// The first certificate in this file: a client's, or an intermediate CA.
+    /// The clients' certificates in this file, or an intermediate CA if the file has nothing else.
     pub(crate) file: Option<PathBuf>,
     /// The client certificate with this serial number in hexadecimal, of any CA.
     #[arg(long, value_name = "HEX")]

@@ -1,17 +1,13 @@
 //! access export, diff and apply.
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{self, Read},
-    num::NonZeroU64,
-};
+use std::{collections::BTreeSet, io, num::NonZeroU64};
 
 use holdfast_client::Error;
 use holdfast_proto::{
     FIELD_HEADER,
     admin::{AccessApplyRequest, AccessApplyResponse, AccessExportRequest, AccessSpec},
 };
+use holdfast_runtime::input;
 use serde_json::{Value, json};
 use similar::TextDiff;
 
@@ -101,16 +97,17 @@ fn read(args: &AccessFileArgs) -> Result<(String, String), Failure> {
     let [path] = args.file.as_slice() else {
         return bad_arguments("--file can be given only once: merge the files");
     };
-    let (name, text) = if path.as_os_str() == "-" {
-        let text = io::read_to_string(io::stdin().take(MAX_FILE_BYTES));
-        ("<stdin>".to_owned(), text)
+    let (name, bytes) = if path.as_os_str() == "-" {
+        let bytes = input::read_from(io::stdin(), MAX_FILE_BYTES);
+        ("<stdin>".to_owned(), bytes)
     } else {
-        let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
-        (path.display().to_string(), text)
+        (
+            path.display().to_string(),
+            input::read(path, MAX_FILE_BYTES),
+        )
     };
-    match text {
-        Ok(text) if (text.len() as u64) < MAX_FILE_BYTES => Ok((name, text)),
-        Ok(_) => bad_arguments(format!("{name} must be below {MAX_FILE_BYTES} bytes")),
+    match bytes.and_then(|bytes| Ok(input::decode(&bytes)?.into_owned())) {
+        Ok(text) => Ok((name, text)),
         Err(error) => bad_arguments(format!("cannot read {name}: {error}")),
     }
 }

@@ -1,9 +1,6 @@
 //! The commands on users.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-};
+use std::io;
 
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
@@ -14,6 +11,7 @@ use holdfast_proto::{
         AuthUserRevokeRoleRequest,
     },
 };
+use holdfast_runtime::input;
 
 use super::{
     Context, bad_arguments, changed,
@@ -93,22 +91,18 @@ fn add_request(args: &UserAddArgs) -> Result<AuthUserAddRequest, Failure> {
     Ok(request)
 }
 
+/// Far more than a hash takes in any encoding.
+const HASH_FILE_BYTES_MAX: u64 = 64 << 10;
+
 /// Reads an existing password hash from a file. The server validates the hash; this only detects a
 /// wrong file.
 fn read_password_hash(path: &str) -> Result<String, Failure> {
-    let mut hash = String::new();
-    let read = File::open(path).and_then(|file| {
-        // The limit also protects against endless files such as devices.
-        file.take(MAX_HASH_BYTES as u64 + 1)
-            .read_to_string(&mut hash)
-    });
-    if let Err(error) = read {
-        return bad_arguments(format!("cannot read the hash in {path}: {error}"));
-    }
-    let trimmed = hash.trim_end_matches(['\n', '\r']);
+    let hash = input::read_text(path.as_ref(), HASH_FILE_BYTES_MAX)
+        .or_else(|error| bad_arguments(format!("cannot read the hash in {path}: {error}")))?;
+    let trimmed = hash.trim();
     let known = ["$2a$", "$2b$", "$2y$", "$argon2id$"];
     let printable = trimmed.bytes().all(|byte| byte.is_ascii_graphic());
-    if hash.len() > MAX_HASH_BYTES
+    if trimmed.len() > MAX_HASH_BYTES
         || !printable
         || !known.iter().any(|prefix| trimmed.starts_with(prefix))
     {

@@ -4,6 +4,7 @@
 mod audit;
 #[cfg(feature = "all")]
 mod audit_files;
+mod damaged_secrets;
 #[cfg(feature = "all")]
 mod http;
 #[cfg(feature = "all")]
@@ -14,6 +15,7 @@ mod issuer;
 mod login;
 #[cfg(feature = "all")]
 pub(crate) mod oidc;
+mod ordinary_input;
 #[cfg(feature = "all")]
 mod peers;
 #[cfg(feature = "all")]

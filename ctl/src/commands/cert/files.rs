@@ -9,6 +9,7 @@ use std::{
 use holdfast_certs::{
     Ca, CertificateSummary, IssueError, Issued, certificate_pem, certificates_in, utc,
 };
+use holdfast_runtime::input;
 
 use super::failed;
 use crate::{
@@ -86,10 +87,13 @@ pub(super) fn ca_pem(dir: &Path, name: &str) -> Result<String, Failure> {
     Ok(found.iter().map(|der| certificate_pem(der)).collect())
 }
 
+/// Enough for thousands of keys.
+const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+
 /// A key file beside the CAs. CAs of other tools have none.
 pub(super) fn read_keys(dir: &Path, name: &str) -> Result<Option<String>, Failure> {
     let file = dir.join(name);
-    match fs::read_to_string(&file) {
+    match input::read_text(&file, KEY_FILE_BYTES_MAX) {
         Ok(keys) => Ok(Some(keys)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Failure::new(

@@ -4,6 +4,7 @@ mod cluster;
 mod files;
 mod list;
 mod members;
+mod revocation_targets;
 mod revoke;
 mod show;
 mod tenant;

@@ -1,20 +1,21 @@
 //! cert revoke, unrevoke and list-revoked
 
-use std::{collections::HashSet, path::Path, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
-use holdfast_certs::{CertificateSummary, decimal_serial, normalize_serial, read_crl_entries};
+use holdfast_certs::{decimal_serial, is_surely_decimal};
 use holdfast_proto::admin::{
     CertificateInUse, ListRevocationsRequest, Revocation, RevocationTarget, RevokeRequest,
-    RevokeResponse, TenantCertificatesRequest, UnrevokeRequest,
+    RevokeResponse, TenantCertificatesRequest, TenantCertificatesResponse, UnrevokeRequest,
 };
 use holdfast_runtime::terminal::escape_controls;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+use super::revocation_targets::{Change, Selection};
 use crate::{
     Exit, Failure,
-    cli::{RevocationArgs, RevokeArgs},
-    commands::{Context, bad_arguments, failed},
+    cli::{RevokeArgs, UnrevokeArgs},
+    commands::{Context, bad_arguments},
     output::{self, Format},
 };
 
@@ -22,72 +23,6 @@ use crate::{
 const TARGETS_PER_REVOKE: usize = 250;
 /// See `UnrevokeRequest`.
 const TARGETS_PER_UNREVOKE: usize = 25;
-/// Of a million random hexadecimal numbers of this length, fewer than one has no letter.
-const DECIMAL_DIGITS_MIN: usize = 30;
-
-fn certificate(serial: String, ca_name_sha256: &[u8]) -> RevocationTarget {
-    RevocationTarget {
-        serial,
-        ca_name_sha256: ca_name_sha256.to_vec().into(),
-        ..Default::default()
-    }
-}
-
-/// The revocation target for the first certificate in a file, and the tenant that its URI names.
-/// That text is empty if the URI names none.
-fn targets_of_file(path: &Path) -> Result<(Vec<RevocationTarget>, String), Failure> {
-    let all = CertificateSummary::read(path).map_err(failed)?;
-    let Some(first) = all
-        .into_iter()
-        .next()
-        .filter(|it| !it.is_ca || it.subject != it.issuer)
-    else {
-        return bad_arguments(format!(
-            "{} is a root CA, which cannot be revoked: replace it with `tenant set-client-ca`",
-            path.display()
-        ));
-    };
-    let tenant = first.user.ok().flatten().and_then(|user| user.tenant);
-    Ok((
-        vec![certificate(first.serial_hex, &first.issuer_sha256)],
-        tenant.unwrap_or_default(),
-    ))
-}
-
-/// What the flags select for revocation, and the tenant as in [`targets_of_file`].
-fn targets(args: &RevocationArgs) -> Result<(Vec<RevocationTarget>, String), Failure> {
-    let mut target = RevocationTarget::default();
-    if let Some(path) = &args.file {
-        return targets_of_file(path);
-    } else if let Some(path) = &args.crl {
-        let entries = read_crl_entries(path).map_err(failed)?.into_iter();
-        return Ok((
-            entries
-                .map(|it| certificate(it.hex, &it.issuer_sha256))
-                .collect(),
-            String::new(),
-        ));
-    } else if let Some(serial) = &args.serial {
-        // The server explains what is wrong with any other text.
-        target.serial = normalize_serial(serial).unwrap_or_else(|| serial.clone());
-    } else if let Some(name) = &args.subject {
-        // `list-revoked` shows the issuer's URL, which has colons, and then a space.
-        let separator = if name.starts_with("https://") {
-            ' '
-        } else {
-            ':'
-        };
-        let Some((issuer, subject)) = name.split_once(separator) else {
-            return bad_arguments(
-                "--subject must be ISSUER:SUBJECT, such as corp:ada@example.com, or the issuer's URL, a space and the subject",
-            );
-        };
-        (target.issuer, target.subject) = (issuer.to_owned(), subject.to_owned());
-    } else {
-        target.user = args.all_of.clone().unwrap_or_default();
-    }
-    Ok((vec![target], String::new()))
-}
 
 fn unix_seconds(text: &str) -> Result<u64, Failure> {
     match OffsetDateTime::parse(text, &Rfc3339).map(|time| u64::try_from(time.unix_timestamp())) {
@@ -122,40 +57,38 @@ async fn send_all(
     Ok(sum)
 }
 
-/// The certificates in use that have the serial number of a target, and a warning if a target
-/// matches none. The server accepts any number, because it knows only certificates that have
-/// connected. So a wrong number would otherwise look like a success.
-async fn match_serials(
-    context: &Context<'_>,
-    args: &RevokeArgs,
-    targets: &[RevocationTarget],
-) -> Result<(Vec<CertificateInUse>, Option<String>), Failure> {
-    let serials = targets.iter().map(|target| &*target.serial);
-    let mut serials: HashSet<_> = serials.filter(|serial| !serial.is_empty()).collect();
-    if serials.is_empty() {
-        return Ok((Vec::new(), None));
-    }
+/// The tenant's certificates in use, and its CAs.
+async fn list_in_use(context: &Context<'_>) -> Result<TenantCertificatesResponse, Failure> {
     let request = &TenantCertificatesRequest {
         user: None,
         allow_partial: true,
     };
-    let in_use = match context.client.tenant_certificates(request).await {
-        Ok(list) => list.certificates,
-        // A failure of this check must not keep a leaked certificate valid.
-        Err(error) => {
-            let error = Failure::from(error);
-            let warning = format!("cannot compare with the certificates in use: {error}");
-            return Ok((Vec::new(), Some(warning)));
-        }
-    };
-    let (matches, others): (Vec<_>, Vec<_>) =
-        (in_use.into_iter()).partition(|it| serials.contains(&*it.serial));
+    Ok(context.client.tenant_certificates(request).await?)
+}
+
+/// The certificates in use that the targets revoke, and a warning if a target matches none. The
+/// server accepts any number, because it knows only certificates that have connected. So a wrong
+/// number would otherwise look like a success.
+fn match_serials(
+    args: &RevokeArgs,
+    targets: &[RevocationTarget],
+    in_use: Vec<CertificateInUse>,
+) -> Result<(Vec<CertificateInUse>, Option<String>), Failure> {
+    let named = targets
+        .iter()
+        .map(|it| (&*it.serial, &it.ca_name_sha256[..]));
+    let named: HashSet<_> = named.collect();
+    let (matches, others): (Vec<_>, Vec<_>) = in_use.into_iter().partition(|it| {
+        // A target without a CA applies to any.
+        named.contains(&(&it.serial, &it.ca_name_sha256)) || named.contains(&(&it.serial, &[]))
+    });
+    let mut serials: HashSet<_> = named.iter().map(|(serial, _)| *serial).collect();
     for certificate in &matches {
         serials.remove(&*certificate.serial);
     }
-    let is_long = |serial: &String| serial.len() >= DECIMAL_DIGITS_MIN;
     let seems_decimal = |hex: &str| {
-        args.target.serial.as_ref().is_some_and(is_long) || others.iter().any(|it| it.serial == hex)
+        args.target.serial.as_deref().is_some_and(is_surely_decimal)
+            || others.iter().any(|it| it.serial == hex)
     };
     let warning = match (
         serials.len(),
@@ -179,16 +112,46 @@ async fn match_serials(
 }
 
 pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(), Failure> {
-    let (mut targets, tenant_uid) = targets(&args.target)?;
+    let names_certificates = args.target.all_of.is_none() && args.target.subject.is_none();
+    let in_use = if names_certificates {
+        list_in_use(context).await
+    } else {
+        Ok(TenantCertificatesResponse::default())
+    };
+    let in_use = match in_use {
+        Err(error) if args.target.crl.is_some() && args.issuer.is_empty() => return Err(error),
+        listed => listed,
+    };
+    let known_cas = in_use.as_ref().map_or(&[][..], |listed| &listed.cas);
+    let Selection {
+        mut targets,
+        tenant_uid,
+        certificates,
+        is_ca,
+    } = Selection::new(&args.target, &args.issuer, known_cas, Change::Revoke)?;
+    // The member that revokes does not know the intermediate CAs of the others' clients.
+    let is_known = |target: &RevocationTarget| {
+        let mut cas = known_cas.iter();
+        cas.any(|ca| ca.name_sha256 == target.ca_name_sha256)
+    };
+    let allow_unknown = args.allow_unknown || targets.iter().all(is_known);
     if let (Some(time), [user]) = (&args.issued_before, &mut targets[..]) {
         user.issued_before_unix = unix_seconds(time)?;
     }
-    let (matches, warning) = match_serials(context, args, &targets).await?;
+    let (matches, warning) = match in_use {
+        Ok(_) if !names_certificates || is_ca => (Vec::new(), None),
+        Ok(listed) => match_serials(args, &targets, listed.certificates)?,
+        // A failure of this check must not keep a leaked certificate valid.
+        Err(error) => {
+            let warning = format!("cannot compare with the certificates in use: {error}");
+            (Vec::new(), Some(warning))
+        }
+    };
     let send = async |part: &[RevocationTarget]| {
         let request = &RevokeRequest {
             targets: part.to_vec(),
             force: args.force,
-            allow_unknown: args.allow_unknown,
+            allow_unknown,
             tenant_uid: tenant_uid.clone(),
         };
         Ok(context.client.revoke(request).await?)
@@ -198,6 +161,7 @@ pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(
     let mut lines = vec![format!(
         "Revoked in tenant {tenant}: {changed} new, {known} already listed"
     )];
+    lines.extend_from_slice(&certificates);
     lines.extend(matches.iter().map(|it| {
         let (serial, user) = (&it.serial, &it.user);
         format!("Matches certificate {serial} of user {user:?}, which is in use")
@@ -221,11 +185,16 @@ pub(super) async fn revoke(context: &Context<'_>, args: &RevokeArgs) -> Result<(
     show(
         context,
         &lines,
-        &json!({"tenant": tenant, "changed": changed, "matches": matches}),
+        &json!({"tenant": tenant, "changed": changed, "certificates": certificates, "matches": matches}),
     )
 }
 
-pub(super) async fn unrevoke(context: &Context<'_>, args: &RevocationArgs) -> Result<(), Failure> {
+pub(super) async fn unrevoke(context: &Context<'_>, args: &UnrevokeArgs) -> Result<(), Failure> {
+    let known_cas = match args.target.crl {
+        Some(_) => list_in_use(context).await?.cas,
+        None => Vec::new(),
+    };
+    let selection = Selection::new(&args.target, &args.issuer, &known_cas, Change::Unrevoke)?;
     let send = async |part: &[RevocationTarget]| {
         let request = &UnrevokeRequest {
             targets: part.to_vec(),
@@ -233,11 +202,13 @@ pub(super) async fn unrevoke(context: &Context<'_>, args: &RevocationArgs) -> Re
         Ok(context.client.unrevoke(request).await?)
     };
     let RevokeResponse { tenant, changed } =
-        send_all(&targets(args)?.0, TARGETS_PER_UNREVOKE, send).await?;
+        send_all(&selection.targets, TARGETS_PER_UNREVOKE, send).await?;
     if changed == 0 {
         return Err(Failure::new(
             Exit::Error,
-            format!("tenant {tenant} has no such revocation: see `cert list-revoked`"),
+            format!(
+                "tenant {tenant} has no such revocation: see `cert list-revoked`. A list of an intermediate CA may need --issuer"
+            ),
         ));
     }
     show(

@@ -6,13 +6,13 @@
 //! nothing, because its client may have a new certificate by now. So the listener drains such a
 //! connection when the period begins.
 
-use holdfast_certs::{CertificateIdentity, expiry_notice};
-use holdfast_proto::admin::CertificateInUse;
+use holdfast_certs::{CaKey, CertificateIdentity, expiry_notice};
+use holdfast_proto::admin::{CertificateInUse, IssuingCa};
 use holdfast_proto::peer::CertificatesResponse;
 use parking_lot::Mutex;
 use prost::Message;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,6 +30,8 @@ const IDLE_NOTICE_DIVISOR: u32 = 10;
 /// The most certificates in one list. With the length limits below, a full list takes half of the
 /// largest response between members.
 const LISTED_MAX: usize = 5_000;
+/// The most intermediate CAs in one list. A key has at most about 1 KiB.
+const LISTED_CAS_MAX: usize = 256;
 const USER_BYTES_MAX: usize = 256;
 /// RFC 5280 permits 40 digits.
 const SERIAL_BYTES_MAX: usize = 64;
@@ -55,6 +57,9 @@ struct CertificateUsage {
     id: u64,
     user: Arc<str>,
     serial: Arc<str>,
+    issuer_sha256: [u8; 32],
+    /// The intermediate CAs that its client presents. Only they can verify a revocation list.
+    presented_cas: Arc<[CaKey]>,
     not_after: SystemTime,
     notice: Duration,
     connections: u64,
@@ -103,6 +108,11 @@ impl ClientCertificates {
             id,
             user: truncated(user, USER_BYTES_MAX).into(),
             serial: truncated(&certificate.serial_hex, SERIAL_BYTES_MAX).into(),
+            issuer_sha256: certificate
+                .serials
+                .first()
+                .map_or([0; 32], |own| own.issuer_sha256),
+            presented_cas: certificate.presented_cas().collect(),
             not_after: certificate.not_after,
             notice: expiry_notice(certificate.issued_at, certificate.not_after),
             connections: 1,
@@ -126,7 +136,12 @@ impl ClientCertificates {
         let encode = |(urgency, usage): &(Urgency, CertificateUsage)| {
             usage.to_wire(*urgency, now).encode_to_vec().into()
         };
+        let cas = BTreeSet::from_iter(usages.iter().flat_map(|(_, usage)| &*usage.presented_cas));
+        let cas = cas.into_iter().take(LISTED_CAS_MAX);
         CertificatesResponse {
+            cas: cas
+                .map(|ca| ca_to_wire(ca).encode_to_vec().into())
+                .collect(),
             certificates: usages.iter().take(LISTED_MAX).map(encode).collect(),
             more: usages.len() > LISTED_MAX,
         }
@@ -256,6 +271,7 @@ impl CertificateUsage {
         CertificateInUse {
             user: self.user.to_string(),
             serial: self.serial.to_string(),
+            ca_name_sha256: self.issuer_sha256.to_vec().into(),
             expires_at_unix: unix(self.not_after),
             needs_renewal: urgency == Urgency::NeedsRenewal,
             connections: self.connections,
@@ -265,6 +281,14 @@ impl CertificateUsage {
                 self.closed_at
             }),
         }
+    }
+}
+
+/// A CA as the API shows it.
+pub fn ca_to_wire(ca: &CaKey) -> IssuingCa {
+    IssuingCa {
+        name_sha256: ca.name_sha256.to_vec().into(),
+        public_key: ca.public_key.clone().into(),
     }
 }
 
@@ -287,6 +311,8 @@ mod tests {
             id: expiry,
             user: user.into(),
             serial: "1".into(),
+            issuer_sha256: [0; 32],
+            presented_cas: Arc::default(),
             not_after: at(expiry),
             notice: Duration::from_secs(200),
             connections: 1,

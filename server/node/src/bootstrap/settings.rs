@@ -41,11 +41,5 @@ pub fn adopt_service_variables(config: &Config) -> io::Result<()> {
 /// that the configuration accepts.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     const READ_BYTES_MAX: u64 = 16 << 20;
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path)?;
-    io::Read::read_to_end(&mut io::Read::take(file, READ_BYTES_MAX), &mut bytes)?;
-    match bytes.len() as u64 == READ_BYTES_MAX {
-        true => Err(io::ErrorKind::FileTooLarge.into()),
-        false => Ok(bytes),
-    }
+    holdfast_runtime::input::read(path, READ_BYTES_MAX)
 }

@@ -6,6 +6,7 @@ use super::usage::usage_report;
 use crate::Node;
 use crate::lifecycle::FatalError;
 use crate::raft::errors::propose_error_status;
+use crate::state::lease_expiry;
 use crate::state::lease_renewal::renew_leases;
 use bytes::Bytes;
 use holdfast_api::grpc::status;
@@ -263,12 +264,7 @@ impl PeerHandler for PeerRequestHandler {
                 .quarantine
                 .check()
                 .map_err(|error| status::refused(&error))?;
-            let now = self.node.state.clock.now();
-            let ttl = tenant.leases.time_to_live(request.lease, false, now);
-            Ok(ttl.map(|(time, _)| LeaseTimes {
-                granted_secs: time.granted_secs,
-                remaining_secs: time.remaining_secs(),
-            }))
+            Ok(lease_expiry::time_to_live(node, &tenant, request.lease).await)
         })
     }
 

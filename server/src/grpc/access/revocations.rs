@@ -9,6 +9,7 @@ use crate::calls::errors::{background_failed, refuse};
 use crate::calls::work::ReadCost;
 use crate::calls::writer::TenantWriter;
 use crate::grpc::requirements::PolicyOnly;
+use crate::grpc::tenants::certificates::trusted_cas;
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, AuthError, AuthState, Revocation, RevocationTarget, bounds};
 use holdfast_backup::file::revocation_to_wire;
@@ -180,7 +181,6 @@ impl AccessService<'_> {
         let Connection {
             tenant,
             tenant_name,
-            tls,
             certificate,
             ..
         } = &**self.connection;
@@ -205,21 +205,15 @@ impl AccessService<'_> {
                 "etcdserver: the certificate names another tenant than {tenant_name}: revoke it as an administrator of its own"
             )));
         }
-        // The known CAs are the tenant's own, those in the caller's certificate chain, and the
-        // platform's if the tenant accepts them.
-        let mut cas = Vec::from_iter(record.client_cas.iter().map(|ca| ca.subject_sha256));
+        // The known CAs are those that the tenant trusts, and those in the caller's chain.
+        let trusted = trusted_cas(self.connection)?;
+        let mut cas = Vec::from_iter(trusted.iter().map(|ca| ca.name_sha256));
         cas.extend(
             certificate
                 .iter()
                 .flat_map(|own| &own.serials)
                 .map(|it| it.issuer_sha256),
         );
-        if is_default || record.accepts_platform_ca {
-            cas.extend(
-                tls.iter()
-                    .flat_map(|listener| listener.tls.ca_name_hashes()),
-            );
-        }
         for target in targets.iter().filter(|_| !wire.allow_unknown) {
             let (is_known, kind) = match target {
                 RevocationTarget::Certificate { issuer, .. } => {

@@ -10,13 +10,16 @@ use crate::calls::work::ReadCost;
 use crate::grpc::requirements::PolicyOnly;
 use bytes::Bytes;
 use futures::future::join_all;
+use holdfast_certs::CaKey;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
+use holdfast_node::admission::client_certificates::ca_to_wire;
 use holdfast_proto::peer::{CertificatesRequest, CertificatesResponse};
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::caller_bytes;
+use holdfast_storage::TenantId;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -66,7 +69,10 @@ impl TenantsService<'_> {
                     listing_lock,
                 )
             });
-            let (lists, _listing_lock) = collecting.await.map_err(|_| background_failed())?;
+            let (mut lists, _listing_lock) = collecting.await.map_err(|_| background_failed())?;
+            let trusted = trusted_cas(self.connection)?;
+            let trusted = trusted.iter().map(|ca| ca_to_wire(ca).encode_to_vec());
+            lists.encoded_cas.extend(trusted.map(Bytes::from));
             if let Some(member) = lists.unanswered.first().filter(|_| !wire.allow_partial) {
                 return Err(Status::unavailable(format!(
                     "etcdserver: certificates are missing from member {:x} \"{}\": {}",
@@ -75,7 +81,9 @@ impl TenantsService<'_> {
             }
             let cost = ReadCost {
                 keys: lists.encoded.len() as u64,
-                bytes: lists.encoded.iter().map(|bytes| bytes.len() as u64).sum(),
+                bytes: (lists.encoded.iter().chain(&lists.encoded_cas))
+                    .map(|bytes| bytes.len() as u64)
+                    .sum(),
             };
             let lists = Arc::new(lists);
             let merge = move |_: &Arc<Connection>| lists.merge();
@@ -87,10 +95,26 @@ impl TenantsService<'_> {
     }
 }
 
+/// The CAs that the connection's tenant trusts: its own, and the platform's if it accepts them.
+pub(crate) fn trusted_cas(connection: &Connection) -> Result<Vec<CaKey>, Status> {
+    let id = connection.tenant.id;
+    let record = connection.node().state.tenants.registry().get(id).cloned();
+    let record = record.ok_or_else(background_failed)?;
+    let own = record.client_cas.iter();
+    let mut cas = Vec::from_iter(own.filter_map(|ca| CaKey::of_certificate(&ca.certificate)));
+    if let Some(listener) = &connection.tls
+        && (id == TenantId::DEFAULT || record.accepts_platform_ca)
+    {
+        cas.extend(listener.tls.ca_keys());
+    }
+    Ok(cas)
+}
+
 /// The certificates of all members, with duplicates.
 #[derive(Default)]
 struct MemberCertificateLists {
     encoded: Vec<Bytes>,
+    encoded_cas: BTreeSet<Bytes>,
     unanswered: Vec<pb::UnansweredMember>,
 }
 
@@ -123,6 +147,7 @@ impl MemberCertificateLists {
             let failure = match response {
                 Ok(list) => {
                     lists.encoded.extend(list.certificates);
+                    lists.encoded_cas.extend(list.cas);
                     list.more
                         .then(|| "it has too many for one list; name a user".to_owned())
                 }
@@ -141,10 +166,10 @@ impl MemberCertificateLists {
 
     /// Combines the members' entries for each certificate, and sorts the result by expiry.
     fn merge(&self) -> Result<pb::TenantCertificatesResponse, Status> {
+        let invalid = |_| Status::internal("etcdserver: a member sent an invalid list");
         let mut merged = BTreeMap::<_, pb::CertificateInUse>::new();
         for bytes in &self.encoded {
-            let mut certificate = pb::CertificateInUse::decode(&bytes[..])
-                .map_err(|_| Status::internal("etcdserver: a member sent an invalid list"))?;
+            let mut certificate = pb::CertificateInUse::decode(&bytes[..]).map_err(invalid)?;
             let key = (
                 certificate.expires_at_unix,
                 certificate.user.clone(),
@@ -158,7 +183,9 @@ impl MemberCertificateLists {
             }
             merged.insert(key, certificate);
         }
+        let cas = self.encoded_cas.iter().cloned().map(pb::IssuingCa::decode);
         Ok(pb::TenantCertificatesResponse {
+            cas: cas.collect::<Result<_, _>>().map_err(invalid)?,
             certificates: merged.into_values().collect(),
             unanswered: self.unanswered.clone(),
         })

@@ -2,7 +2,7 @@
 
 mod actions;
 pub(crate) mod audit;
-mod certificates;
+pub(crate) mod certificates;
 mod moves;
 mod reset;
 mod settings;
