@@ -13,21 +13,12 @@ use crate::{
     error::{TlsError, Warning},
     key_material::{check_validity, parse, printable, system_time},
     pem_file::certificates,
-    provider::sha256,
+    provider::{KeyHash, key_hash},
     source_file::SourceFile,
 };
 
 /// Maximum CAs in one set. The bundles of distributions have some 150.
 const MAX_ANCHORS: usize = 2048;
-
-/// SHA-256 of a SubjectPublicKeyInfo.
-pub(crate) type KeyHash = [u8; 32];
-
-pub(crate) fn key_hash(spki: &[u8]) -> KeyHash {
-    let mut hash = KeyHash::default();
-    hash.copy_from_slice(sha256(spki).as_ref());
-    hash
-}
 
 /// A set of trusted CAs.
 #[derive(Debug, Default)]

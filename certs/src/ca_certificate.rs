@@ -13,12 +13,12 @@ use x509_parser::{
 };
 
 use crate::{
-    anchors::{is_ca, key_hash},
+    anchors::is_ca,
     error::utc,
     identity::CertificateIdentity,
     key_material::{parse, printable, system_time},
     pem_file::{CERTIFICATE, labelled},
-    provider::provider,
+    provider::{key_hash, provider},
 };
 
 /// Maximum CAs of one owner: two that are in use, each with its successor.

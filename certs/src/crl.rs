@@ -16,10 +16,11 @@ use x509_parser::{
     prelude::{CertificateRevocationList, FromDer},
 };
 
-use crate::anchors::{AnchorDetails, KeyHash, key_hash};
+use crate::anchors::AnchorDetails;
 use crate::crl_file::{NOT_DER, bad_crl, is_signed_by, split_lists};
 use crate::error::{TlsError, Warning};
 use crate::key_material::{self, parse, printable, system_time, unix_time};
+use crate::provider::{KeyHash, key_hash};
 use crate::serial::IssuerAndSerial;
 use crate::settings::{CrlExpiry, CrlUnknown};
 use crate::source_file::SourceFile;

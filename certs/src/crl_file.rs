@@ -8,11 +8,10 @@ use x509_parser::{
     prelude::{CertificateRevocationList, FromDer, ReasonCode},
 };
 
-use crate::anchors::key_hash;
 use crate::error::TlsError;
 use crate::key_material::printable;
 use crate::pem_file::{CRL, labelled_in};
-use crate::provider::provider;
+use crate::provider::{key_hash, provider};
 use crate::serial::{CaKey, IssuerAndSerial};
 use crate::source_file::{FileKind, SourceFile};
 

@@ -10,11 +10,10 @@ use x509_parser::{
 };
 
 use crate::{
-    anchors::{KeyHash, key_hash},
     error::CertRejection,
     issue_time::issued_at,
     key_material::{parse, system_time},
-    provider::sha256,
+    provider::{KeyHash, key_hash, sha256},
     serial::{CaKey, IssuerAndSerial},
 };
 

@@ -23,9 +23,10 @@ use x509_parser::{
 
 use crate::serial::IssuerAndSerial;
 use crate::{
-    anchors::{AnchorDetails, Anchors, KeyHash, key_hash},
+    anchors::{AnchorDetails, Anchors},
     ca_certificate::{self, CaError, MAX_CAS},
     key_material::{is_signed_by, parse, system_time},
+    provider::{KeyHash, key_hash},
 };
 
 /// Maximum CAs that are tried as the issuer of one certificate. More would only be tried if so many

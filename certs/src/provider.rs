@@ -23,6 +23,15 @@ pub(crate) fn sha256(data: &[u8]) -> Output {
     }
 }
 
+/// SHA-256 of a SubjectPublicKeyInfo.
+pub(crate) type KeyHash = [u8; 32];
+
+pub(crate) fn key_hash(spki: &[u8]) -> KeyHash {
+    let mut hash = KeyHash::default();
+    hash.copy_from_slice(sha256(spki).as_ref());
+    hash
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

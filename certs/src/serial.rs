@@ -1,6 +1,6 @@
 //! How a revocation names a certificate.
 
-use crate::{anchors::key_hash, key_material::parse, provider::sha256};
+use crate::{key_material::parse, provider::key_hash};
 use x509_parser::prelude::X509Certificate;
 
 /// Identifies a certificate (RFC 5280, section 4.1.2.2).
@@ -19,9 +19,7 @@ impl IssuerAndSerial {
     }
 
     pub(crate) fn of(cert: &X509Certificate<'_>) -> Self {
-        let mut issuer = [0; 32];
-        issuer.copy_from_slice(sha256(cert.issuer().as_raw()).as_ref());
-        Self::new(issuer, cert.raw_serial())
+        Self::new(key_hash(cert.issuer().as_raw()), cert.raw_serial())
     }
 
     /// `None` for a root CA.

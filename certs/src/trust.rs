@@ -16,7 +16,7 @@ use rustls::{DistinguishedName, RootCertStore, crypto::WebPkiSupportedAlgorithms
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, VerifiedPath};
 
-use crate::anchors::{AnchorDetails, Anchors, KeyHash, key_hash};
+use crate::anchors::{AnchorDetails, Anchors};
 use crate::ca_certificate::CaCertificate;
 use crate::crl::{CrlEntries, CrlIssuer, CrlPolicy, Crls};
 use crate::error::{CertRejection, TlsError, Warning};
@@ -27,7 +27,7 @@ use crate::key_material::{
 };
 use crate::member::MemberRules;
 use crate::owned_cas::{OwnedCas, SharedCa};
-use crate::provider::provider;
+use crate::provider::{KeyHash, key_hash, provider};
 use crate::serial::CaKey;
 use crate::settings::{EkuPolicy, ServerTlsSettings};
 use crate::webpki_limits::WebpkiLimit;

@@ -4,9 +4,11 @@
 
 use rustls::{CertificateError, OtherError};
 use rustls_pki_types::{CertificateDer, TrustAnchor};
-use x509_parser::{asn1_rs::Any, extensions::GeneralName, prelude::FromDer};
-
-use crate::key_material::parse;
+use x509_parser::{
+    asn1_rs::Any,
+    extensions::GeneralName,
+    prelude::{FromDer, X509Certificate},
+};
 
 /// The tags of the forms of a GeneralName (RFC 5280, section 4.2.1.6).
 const MAIL_ADDRESS_TAG: u32 = 1;
@@ -57,7 +59,8 @@ impl WebpkiLimit {
         anchors: &[TrustAnchor<'_>],
     ) -> Option<Self> {
         let chain = std::iter::once(leaf).chain(intermediates);
-        let chain = Vec::from_iter(chain.filter_map(|der| parse(der).ok()));
+        let chain =
+            Vec::from_iter(chain.filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)));
         let presented = intermediates.iter().map(webpki::anchor_from_trusted_cert);
         let presented = Vec::from_iter(presented.flatten());
         let is_issuer = |ca: &&TrustAnchor<'_>| {

@@ -67,7 +67,7 @@ async fn files_rewritten_in_place_with_the_same_length_are_noticed() {
     let replaced = old_ca.replacen("-----BEGIN", "#####BEGIN", 1);
     assert_eq!(old_ca.len(), replaced.len());
     fs::write(pki.path("client-ca.crt"), replaced).unwrap();
-    assert!(matches!(failed(&tls), TlsError::Missing { .. }));
+    assert!(matches!(failed(&tls), TlsError::Pem { .. }));
     fs::write(pki.path("client-ca.crt"), old_ca).unwrap();
     reloaded(&tls);
 }

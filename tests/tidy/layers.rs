@@ -87,7 +87,7 @@ const OWNERS: &[&str] = &[
     "x509-parser: certs doubles",
     // A second reader of text or PEM could drop a block, or quote a key in its error.
     "encoding_rs: runtime",
-    "pem: runtime",
+    "pem: runtime doubles",
     // Each of these can be replaced in one place.
     "fjall: storage",
     "lsm-tree: storage",

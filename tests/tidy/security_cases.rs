@@ -52,6 +52,8 @@ const CASES: &[&str] = &[
     // Holdfast's own cases
     "A leaked certificate",
     "A revoked certificate after a move, rollback or restore",
+    "A revocation without effect",
+    "A secret in an error",
     "A thief who fills the list of revocations",
     "A revoked subject",
     "A transaction with megabytes of keys",

@@ -53,7 +53,10 @@ fn only_etcds_own_durations_are_nanoseconds_without_a_unit() {
     }
     let file = "max-connection-age: 0\ngrpc-keepalive-timeout: 3000000000";
     let printed = print_config("config-file", file).unwrap();
-    assert!(printed.contains("grpc-keepalive-timeout 3s"), "{printed}");
+    assert!(
+        printed.contains("grpc-keepalive-timeout 3000000000ns"),
+        "{printed}"
+    );
 }
 
 #[test]

@@ -228,10 +228,10 @@ fn audit_sinks_and_files() {
         }
     );
     check_file(
-        "audit-log: [\"file:/a\", stdout]\naudit-deadline: 3000000000\nmin-password-length: 9\n",
+        "audit-log: [\"file:/a\", stdout]\naudit-deadline: 3s\nmin-password-length: 9\n",
         &[
             "\naudit-log file:/a,stdout # file /etc/etcd.yml, audit-log\n",
-            "\naudit-deadline 3000000000ns # file",
+            "\naudit-deadline 3s # file",
             "\nmin-password-length 9 # file",
         ],
     );

@@ -264,7 +264,7 @@ mod tests {
         );
         let error = request(&["a", "--password-hash-file", "/dev/zero"]).unwrap_err();
         assert!(
-            error.starts_with("/dev/zero does not have a bcrypt"),
+            error.ends_with("/dev/zero: it is larger than 65536 bytes"),
             "{error}"
         );
         for wrong in ["", "secret", "$1$abc", "$2a$10$x y", "$2a$10$x\ny"] {

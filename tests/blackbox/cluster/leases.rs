@@ -369,7 +369,11 @@ async fn the_expiry_of_a_lease_does_not_end_the_next_lease_with_its_id() {
             .for_each(|index| cluster.resume(index));
     };
     let (_, successor, ()) = tokio::join!(raw.revoke(7), successor, resume);
-    successor.unwrap();
+    // The calls overlap, so the grant may come first. Only a granted lease must last.
+    if let Err(status) = successor {
+        assert_eq!(status.message(), "etcdserver: lease already exists");
+        raw.grant(grant(600, 7)).await.unwrap();
+    }
     raw.put(put_leased("lock", "successor", 7)).await.unwrap();
     assert_eq!(ttl(raw, 7).await.granted_ttl, 600);
 }

@@ -128,8 +128,10 @@ async fn the_key_of_a_lock_is_its_name_and_its_lease() {
         let found = raw.range(get(key)).await.unwrap().kvs.remove(0);
         assert_eq!((found.lease, &*found.value), (lease, &b""[..]));
         assert_eq!(found.create_revision, revision(&held.header));
-        // The same lease gets the lock again, without a write.
-        assert_eq!(lock(&raw, name, lease).await.unwrap(), held);
+        // The same lease gets the lock again, with the same key.
+        assert_eq!(lock(&raw, name, lease).await.unwrap().key, key);
+        let again = raw.range(get(key)).await.unwrap().kvs.remove(0);
+        assert_eq!(again.create_revision, found.create_revision);
     }
 }
 

@@ -301,15 +301,19 @@ fn a_key_that_is_damaged_while_it_serves_is_in_no_log_status_or_audit_record() {
             .log()
             .wait_after(mark, "not valid PEM", PATIENCE);
         assert!(refused.is_some(), "the reload is not refused");
-        for command in ["status", "status -w json", "tenant audit"] {
+        let checked_output = |command| {
             let output = ctl_of(&site, &server, "default", command).output().unwrap();
             let output = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            assert!(
-                command == "tenant audit" || output.contains("not valid PEM"),
-                "{output}"
-            );
             key.assert_not_in(&output, command);
+            output
+        };
+        // Members collect their health in rounds.
+        let deadline = std::time::Instant::now() + PATIENCE;
+        while !checked_output("status").contains("not valid PEM") {
+            assert!(std::time::Instant::now() < deadline, "status has no error");
         }
+        assert!(checked_output("status -w json").contains("not valid PEM"));
+        checked_output("tenant audit");
     }
     key.assert_not_in(&server.server.log().lines().join("\n"), "the log");
 }
