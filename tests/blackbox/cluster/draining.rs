@@ -120,7 +120,10 @@ async fn an_isolated_member_sends_clients_elsewhere_and_still_serves_an_operator
     // A later connection is drained, too, but its snapshot continues.
     let mut operator = connect();
     let mut watch = RawWatch::open(&operator);
-    let snapshot = operator.maintenance.snapshot(pb::SnapshotRequest {}).await;
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    let headers = request.metadata_mut();
+    headers.insert(holdfast_proto::ALLOW_STALE_HEADER, "true".parse().unwrap());
+    let snapshot = operator.maintenance.snapshot(request).await;
     let mut snapshot = snapshot.unwrap().into_inner();
     drained(&mut watch, NO_LEADER).await;
     let mut bytes = 0;

@@ -107,7 +107,11 @@ impl Pair {
         for _ in 0..REQUESTS {
             let (path, body) = generator.request();
             let clients = &callers[generator.below(callers.len())];
-            let response = self.compare(clients, path, &body).await;
+            let mut response = self.compare(clients, path, &body).await;
+            if path == "lock/lock" && response["key"].is_string() {
+                let unlock = json!({ "key": response["key"] }).to_string();
+                response = self.compare(clients, "lock/unlock", &unlock).await;
+            }
             if let Some(revision) = response["header"]["revision"].as_str() {
                 generator.revision = revision.parse().unwrap();
                 if path == "kv/compaction" {

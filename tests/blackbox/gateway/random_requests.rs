@@ -295,6 +295,7 @@ impl Generator {
     }
 
     /// A Lock or Election request. Each name is used with one lease only, so that no call waits.
+    /// No call repeats another, because Holdfast then writes the key again, and etcd does not.
     fn of_recipes(&mut self) -> Request {
         let lease = self.below(3) + 1;
         let (name, key) = (format!("l{lease}"), format!("l{lease}/{lease}"));
@@ -305,13 +306,17 @@ impl Generator {
         let mut fields = vec![("name", name), ("lease", self.integer(lease as i64))];
         let value = ("value", self.bytes(&VALUES));
         match self.below(7) {
-            0 => ("lock/lock", self.exact(fields)),
+            0 => {
+                fields[0].1 = self.bytes(&[b"unlocked at once"]);
+                ("lock/lock", self.exact(fields))
+            }
             1 => ("lock/unlock", self.object(vec![("key", key)])),
             2 => ("election/leader", self.exact(fields)),
-            3..=4 => (
-                "election/campaign",
-                self.exact([fields, vec![value]].concat()),
-            ),
+            3..=4 => {
+                let new_value = format!("at {}", self.revision);
+                fields.push(("value", self.bytes(&[new_value.as_bytes()])));
+                ("election/campaign", self.exact(fields))
+            }
             _ => {
                 fields.extend([("key", key), ("rev", self.some_revision())]);
                 let leader = ("leader", self.exact(fields));

@@ -308,9 +308,9 @@ fn a_key_that_is_damaged_while_it_serves_is_in_no_log_status_or_audit_record() {
             output
         };
         // Members collect their health in rounds.
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = Instant::now() + PATIENCE;
         while !checked_output("status").contains("not valid PEM") {
-            assert!(std::time::Instant::now() < deadline, "status has no error");
+            assert!(Instant::now() < deadline, "status has no error");
         }
         assert!(checked_output("status -w json").contains("not valid PEM"));
         checked_output("tenant audit");
