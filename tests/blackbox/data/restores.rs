@@ -248,12 +248,11 @@ fn a_revision_above_the_clock_rises_by_the_step() {
             serde_json::from_str(&run(&site, server, tenant, "get k -w json")).unwrap();
         read["header"]["revision"].as_i64().unwrap()
     };
-    // Release 0.2.0 has raised revisions about this far.
     server.server.kill();
-    let bump = "--bump-revision=1800000000000000 --mark-compacted";
+    let bump = "--bump-revision=900000000000000 --mark-compacted";
     restart_from(&site, &mut server, &format!("{SNAPSHOT} {bump}"));
     let high = revision(&server, "acme");
-    assert_eq!(high, 1_800_000_000_000_002);
+    assert_eq!(high, 900_000_000_000_002);
     run(&site, &server, "acme", "snapshot save acme.db");
     run(&site, &server, "default", "tenant create copy --out=copy");
     run(&site, &server, "copy", "restore tenant copy acme.db");

@@ -12,6 +12,7 @@ use crate::tenant_state::Tenant;
 use crate::transfer::import::{
     HELD_BYTES_MAX, HeldRows, ImportError, ImportProgress, ImportSource, ImportStep,
 };
+use crate::transfer::raised_revision::raised_by_command;
 use crate::transfer::steps::decode_record_rows;
 use crate::transfer::transfers::{Transfers, encode_progress, held_key};
 use crate::transfer::validator::Validator;
@@ -45,7 +46,7 @@ impl Executor {
             ImportStep::RaiseRevision(None) => self.break_history(tenant, FORCED_REVISIONS),
             ImportStep::RaiseRevision(Some(unix_ms)) => {
                 let last = self.revision(tenant);
-                self.break_history(tenant, crate::raised_revision(last, *unix_ms) - last)
+                self.break_history(tenant, raised_by_command(last, *unix_ms) - last)
             }
             _ if tenant.serving.transfers().import.is_none() => {
                 Err(ImportError::NotImporting.into())

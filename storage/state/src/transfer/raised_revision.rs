@@ -11,7 +11,10 @@ const EPOCH_MS: u64 = 1_767_225_600_000;
 /// cjson, which rounds longer numbers, can send it.
 const REVISIONS_PER_MS: i64 = 100;
 
-/// How far a revision rises that is already above the clock's, as after a restore by release 0.2.0.
+/// Release 0.2.0 has raised revisions to the microseconds since 1970, which have 16 digits.
+const MICROSECOND_REVISION_MIN: i64 = 1_000_000_000_000_000;
+
+/// How far a revision rises that is already above the clock's.
 /// This covers over 100 days of 100,000 writes a second.
 pub const REVISION_STEP: i64 = 1_000_000_000_000;
 
@@ -19,6 +22,17 @@ pub const REVISION_STEP: i64 = 1_000_000_000_000;
 ///
 /// For example, a tenant at revision 5,000 continues at 3,153,600,000,000 at the start of 2027.
 pub fn raised_revision(last: i64, unix_ms: u64) -> i64 {
+    // These follow that release's clock, ahead of the steps that release 0.3.0 may have added.
+    let micros = i64::try_from(unix_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
+    let of_clock = micros.saturating_add(100 * REVISION_STEP);
+    if (MICROSECOND_REVISION_MIN..of_clock).contains(&last) && of_clock < 1 << 52 {
+        return of_clock;
+    }
+    raised_by_command(last, unix_ms)
+}
+
+/// The result of a command that has a time. It is part of the format of the log.
+pub(crate) fn raised_by_command(last: i64, unix_ms: u64) -> i64 {
     let elapsed_ms = i64::try_from(unix_ms.saturating_sub(EPOCH_MS)).unwrap_or(i64::MAX);
     let of_clock = elapsed_ms.saturating_mul(REVISIONS_PER_MS);
     // The upper bound keeps an absurd clock from using up a tenant's revisions.
@@ -51,9 +65,22 @@ mod tests {
     }
 
     #[test]
+    fn two_restores_of_a_state_with_the_revisions_of_release_0_2_do_not_repeat_revisions() {
+        let (last, now_ms) = (1_799_081_264_876_800, 1_799_500_000_000);
+        let written = raised_revision(last, now_ms) + 60 * 99_000;
+        assert!(written > last + 3 * REVISION_STEP);
+        for last in [last, written] {
+            assert!(raised_revision(last, now_ms + 60_000) > written);
+        }
+    }
+
+    #[test]
     fn a_revision_above_the_clock_or_with_an_absurd_clock_rises_by_the_step() {
-        let of_release_0_2 = 1_799_081_264_876_800;
-        for (last, unix_ms) in [(of_release_0_2, EPOCH_MS + YEAR_MS), (9, 0), (9, u64::MAX)] {
+        for (last, unix_ms) in [
+            (9 * REVISION_STEP, EPOCH_MS + YEAR_MS),
+            (9, 0),
+            (9, u64::MAX),
+        ] {
             assert_eq!(raised_revision(last, unix_ms), last + REVISION_STEP);
         }
     }
