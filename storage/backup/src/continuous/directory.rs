@@ -10,9 +10,12 @@ use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 /// Small sections are collected into writes of this size.
 const WRITE_BYTES: usize = 256 << 10;
+/// An upload appends to its temporary file all the time. If it was only slow, it is repeated.
+const LEFTOVER_AGE_MIN: Duration = Duration::from_secs(600);
 
 /// Runs an operation on the object `name` on another thread, because a network disk may hang.
 pub(crate) async fn blocking<T: Send + 'static>(
@@ -73,6 +76,51 @@ pub(crate) fn delete(root: &Path, mut name: &str) -> io::Result<()> {
         && unlink(above, AtFlags::REMOVEDIR).is_ok()
     {
         name = above;
+    }
+    Ok(())
+}
+
+/// The name of the object of which this is a temporary file.
+fn object_of_temporary(name: &str) -> Option<&str> {
+    let (object, random) = name.rsplit_once('#')?;
+    random.parse::<u64>().is_ok().then_some(object)
+}
+
+/// Whether an object has a temporary file, or has got its contents since it was listed as empty.
+pub(crate) fn is_being_written(root: &Path, name: &str) -> io::Result<bool> {
+    let (directory, file) = name.rsplit_once('/').unwrap_or(("", name));
+    for entry in root.join(directory).read_dir()? {
+        if entry?.file_name().to_str().and_then(object_of_temporary) == Some(file) {
+            return Ok(true);
+        }
+    }
+    Ok(root.join(name).metadata()?.len() > 0)
+}
+
+/// Deletes the abandoned temporary files below a directory. One stays while an empty file has its
+/// object's name, which would otherwise look like lost contents.
+pub(crate) fn delete_leftovers(root: &Path, directory: &str) -> io::Result<()> {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        // Uploads and deletions change the directories meanwhile.
+        for entry in root
+            .join(&directory)
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let name = format!("{directory}/{}", entry.file_name().display());
+            let is_empty = |object| root.join(object).metadata().is_ok_and(|it| it.len() == 0);
+            let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(name);
+            } else if object_of_temporary(&name).is_some_and(|object| !is_empty(object))
+                && age() > Some(LEFTOVER_AGE_MIN)
+            {
+                delete(root, &name)?;
+            }
+        }
     }
     Ok(())
 }

@@ -116,6 +116,8 @@ impl Archive {
             archive: self,
             refusals: Vec::new(),
         };
+        let leftovers = self.delete_leftovers(&format!("{PREFIX}/{timeline}")).await;
+        deletions.refusals.extend(leftovers.err());
         let mut files = self.list_all(&format!("{PREFIX}/{timeline}/files"))?;
         while let Some(name) = files.try_next().await? {
             if manifest.has_dropped(&name, cutoff) == Some(true) {

@@ -2,6 +2,7 @@
 
 use crate::continuous::directory::{self, NewFile, blocking};
 use crate::continuous::manifest::Object;
+use crate::continuous::store_failure::REQUEST_BYTES;
 use crate::continuous::{ArchiveError, bucket, store_failure};
 use crate::file::encryption::{
     CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, ObjectKey, TAG_BYTES,
@@ -129,10 +130,13 @@ impl Archive {
 
     /// Lists a directory, or with `""` the top of the archive.
     pub(crate) async fn list(&self, directory: &str) -> Result<Listing, ArchiveError> {
-        let found = self
-            .store()?
-            .list_with_delimiter(Some(&directory.into()))
-            .await?;
+        let (path, started_at) = (directory.into(), Instant::now());
+        let found = loop {
+            match self.store()?.list_with_delimiter(Some(&path)).await {
+                Ok(found) => break found,
+                Err(error) => self.pause_before_retry(error, started_at).await?,
+            }
+        };
         let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_owned();
         Ok(Listing {
             directories: found.common_prefixes.iter().map(name).collect(),
@@ -254,22 +258,40 @@ impl Archive {
         self.create_object(name, all.into_iter().collect()).await
     }
 
-    /// Writes these bytes as they are. Returns `false` if the name exists.
+    /// Writes these bytes as they are. Returns `false` if the name exists with other contents. An
+    /// earlier attempt may have succeeded although its response was lost.
     pub(crate) async fn create_object(
         &self,
         name: &str,
         payload: PutPayload,
     ) -> Result<bool, ArchiveError> {
         let (store, path) = (self.store()?, name.into());
-        if let Some(root) = self.path.clone() {
-            let mut payload = Some(payload);
-            return write_file(root, name, || payload.take().map(Ok)).await;
+        let is_created = if let Some(root) = self.path.clone() {
+            let mut parts = Some(payload.clone());
+            write_file(root, name, || parts.take().map(Ok)).await?
+        } else {
+            match store
+                .put_opts(&path, payload.clone(), PutMode::Create.into())
+                .await
+            {
+                Err(object_store::Error::AlreadyExists { .. }) => false,
+                written => written.map(|_| true)?,
+            }
+        };
+        Ok(is_created || self.has_contents(name, payload.into()).await?)
+    }
+
+    async fn has_contents(&self, name: &str, contents: Bytes) -> Result<bool, ArchiveError> {
+        let mut start = 0;
+        for expected in contents.chunks(REQUEST_BYTES) {
+            let end = start + expected.len() as u64;
+            match self.read_range(name, start, end).await {
+                Ok(found) if found == expected => start = end,
+                Ok(_) | Err(ArchiveError::Object { .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
         }
-        match store.put_opts(&path, payload, PutMode::Create.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(true)
     }
 
     /// The inverse of [`Archive::create`], for an object of `bytes` bytes.
@@ -371,11 +393,40 @@ impl Archive {
             {
                 return Ok(Vec::new());
             }
-            if !store_failure::is_transient(&error) || started_at.elapsed() >= self.retry_timeout {
-                return Err(error.into());
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.pause_before_retry(error, started_at).await?;
         }
+    }
+
+    /// Returns the error if it is permanent, or if the attempts have taken too long.
+    async fn pause_before_retry(
+        &self,
+        error: object_store::Error,
+        started_at: Instant,
+    ) -> Result<(), ArchiveError> {
+        if !store_failure::is_transient(&error) || started_at.elapsed() >= self.retry_timeout {
+            return Err(error.into());
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        Ok(())
+    }
+
+    /// Whether a `file` archive has a temporary file of this object.
+    pub(crate) async fn is_being_written(&self, name: &str) -> Result<bool, ArchiveError> {
+        let Some(root) = self.path.clone() else {
+            return Ok(false);
+        };
+        blocking(name, move |name| directory::is_being_written(&root, name)).await
+    }
+
+    /// Deletes the temporary files that crashes have left below a directory of a `file` archive.
+    pub(crate) async fn delete_leftovers(&self, directory: &str) -> Result<(), ArchiveError> {
+        let Some(root) = self.path.clone() else {
+            return Ok(());
+        };
+        blocking(directory, move |name| {
+            directory::delete_leftovers(&root, name)
+        })
+        .await
     }
 
     /// The key that decrypts an object. If a key is configured, plain objects are refused, because

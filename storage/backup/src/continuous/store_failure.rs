@@ -6,21 +6,27 @@
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use holdfast_runtime::diagnostics::{causes, root_cause};
+use holdfast_runtime::go_syntax::parse_duration;
 use http::{Method, StatusCode};
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
+use object_store::{ClientConfigKey, ClientOptions};
 use std::error::Error;
 use std::io;
 
+/// The size of a request for which the timeout is enough.
+pub(crate) const REQUEST_BYTES: usize = 6 << 20;
+/// An object of the stream is one request with up to 32 MiB of sections, and the manifest.
+const LARGE_REQUEST_FACTOR: u32 = 8;
 /// The code and the message of an error are at the beginning of its response.
 const BODY_BYTES_MAX: usize = 2 << 10;
 /// S3 reports these transient failures with status 400.
 const TRANSIENT_CODES: [&str; 3] = ["RequestTimeout", "IncompleteBody", "Throttling"];
 /// S3 and Azure refuse the download of an object in cold storage with these codes.
 const COLD_STORAGE_CODES: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
+const MISSING_BUCKET_CODES: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 const TLS_ADVICE: &str = "the store needs TLS, with a certificate for its host name from a CA of the \
     system or in SSL_CERT_FILE; a self-signed certificate must be in that file, and have CA:FALSE";
 
@@ -52,13 +58,23 @@ pub(crate) struct RefusalConnector;
 
 impl HttpConnector for RefusalConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(RefusalService(client)))
+        let timeout = options.get_config_value(&ClientConfigKey::Timeout);
+        let timeout = timeout.and_then(|text| parse_duration(&text.replace(' ', "")).ok());
+        let longer = timeout.map_or(options.clone(), |usual| {
+            options.clone().with_timeout(usual * LARGE_REQUEST_FACTOR)
+        });
+        Ok(HttpClient::new(RefusalService {
+            usual: ReqwestConnector::default().connect(options)?,
+            for_large_requests: ReqwestConnector::default().connect(&longer)?,
+        }))
     }
 }
 
 #[derive(Debug)]
-struct RefusalService(HttpClient);
+struct RefusalService {
+    usual: HttpClient,
+    for_large_requests: HttpClient,
+}
 
 impl HttpService for RefusalService {
     fn call<'service, 'future>(
@@ -69,7 +85,10 @@ impl HttpService for RefusalService {
         'service: 'future,
         Self: 'future,
     {
-        Box::pin(execute(&self.0, request))
+        if request.body().content_length() > REQUEST_BYTES {
+            return Box::pin(execute(&self.for_large_requests, request));
+        }
+        Box::pin(execute(&self.usual, request))
     }
 }
 
@@ -82,17 +101,15 @@ async fn execute(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
         301 | 400 | 401 | 405 | 501 => true,
         // After this response of EC2, `object_store` can fall back to IMDSv1.
         403 => uri.path() != "/latest/api/token",
-        // A listing finds nothing only if the bucket is missing.
-        404 => uri
-            .query()
-            .is_some_and(|query| query.contains("list-type=") || query.contains("comp=list")),
+        // The response to HEAD has no body, which would show whether the store has sent it.
+        404 => method != Method::HEAD,
         409 => method == Method::GET,
         _ => false,
     };
     if !is_refusal {
         return Ok(response);
     }
-    let (head, body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
     let (mut chunks, mut body) = (body.bytes_stream(), Vec::new());
     while body.len() < BODY_BYTES_MAX
         && let Some(chunk) = chunks.next().await
@@ -102,7 +119,18 @@ async fn execute(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     body.truncate(BODY_BYTES_MAX);
     let body = String::from_utf8_lossy(&body).replace(char::is_control, " ");
     let code = xml_element(&body, "Code").unwrap_or_default();
-    if TRANSIENT_CODES.contains(&code) {
+    let query = uri.query().unwrap_or_default();
+    let is_listing = query.contains("list-type=") || query.contains("comp=list");
+    if status == StatusCode::NOT_FOUND && code.is_empty() {
+        // Every store names its error. A proxy without a route does not.
+        head.status = StatusCode::BAD_GATEWAY;
+        let text = "404 Not Found, which is not from the store: check its address and its proxy";
+        return Ok(HttpResponse::from_parts(head, text.to_owned().into()));
+    }
+    // A listing finds nothing only if the bucket is missing.
+    let is_missing_object =
+        status == StatusCode::NOT_FOUND && !is_listing && !MISSING_BUCKET_CODES.contains(&code);
+    if is_missing_object || TRANSIENT_CODES.contains(&code) {
         return Ok(HttpResponse::from_parts(head, body.into()));
     }
     let refusal = Refusal {
@@ -226,8 +254,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn overload_and_timeouts_are_transient() {
-        for (status, code) in [(503, "SlowDown"), (429, ""), (400, "RequestTimeout")] {
+    async fn overload_timeouts_and_a_proxy_without_a_route_are_transient() {
+        for (status, code) in [
+            (503, "SlowDown"),
+            (429, ""),
+            (400, "RequestTimeout"),
+            (404, ""),
+        ] {
             assert!(
                 is_transient(&failure("http", status, code).await),
                 "{status}"

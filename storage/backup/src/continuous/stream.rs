@@ -8,6 +8,7 @@
 
 use crate::continuous::clock::Stamp;
 use crate::continuous::store::message_hash;
+use crate::continuous::store_failure::REQUEST_BYTES;
 use crate::continuous::{Archive, ArchiveError, Manifest, Part};
 use crate::file::encryption::{Header, ObjectKey, TAG_BYTES};
 use bytes::Bytes;
@@ -221,7 +222,11 @@ impl Archive {
     ) -> Result<Vec<u8>, ArchiveError> {
         let bytes = range.end - range.start;
         if bytes <= PIECE_BYTES_MAX {
-            let read = self.read_range(name, range.start, range.end).await?;
+            let mut read = Vec::new();
+            for start in range.clone().step_by(REQUEST_BYTES) {
+                let end = range.end.min(start + REQUEST_BYTES as u64);
+                read.extend(self.read_range(name, start, end).await?);
+            }
             if read.len() as u64 == bytes {
                 return Ok(read);
             }
@@ -260,8 +265,11 @@ impl Archive {
     ) -> Result<ReadableManifest, ArchiveError> {
         let listed = self.last_objects(timeline).await?;
         let (mut damage, mut below) = (None, u64::MAX);
-        // On a file system without hard links, an empty file reserves the name of the next object.
-        if let (Some((last, 0)), Some(_)) = (listed.last(), &self.path) {
+        // On a file system without hard links, an empty file reserves the name of the next object,
+        // whose contents are in a temporary file meanwhile.
+        if let Some((last, 0)) = listed.last()
+            && self.is_being_written(&object_name(timeline, *last)).await?
+        {
             below = *last;
         }
         for _ in 0..SKIPPED_OBJECTS_MAX {
