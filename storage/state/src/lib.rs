@@ -46,6 +46,7 @@ pub use command::{
 };
 pub use group_state::Tenants;
 pub use group_state::hash::KvHash;
+pub use group_state::journal::{Cut, Journal, RecordChanges, Step, TermStart, Trail};
 pub use group_state::purged::PurgedData;
 pub use group_state::verification::{TenantHashes, Verification};
 pub use kv::bounds::{APPLIED_ROWS_MAX, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES};
@@ -68,7 +69,7 @@ pub use membership::{
 pub use records::contents::{Content, CopyPath, CopyRule};
 pub use records::error::RestoreError;
 pub use records::renumbered_key;
-pub use records::stored_tenant::StoredTenant;
+pub use records::stored_tenant::{Outline, StoredTenant};
 pub use records::tenant_records::{TenantRecords, stored_revision};
 pub use records::timeline::Timeline;
 pub use request::response::{

@@ -275,6 +275,11 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         log.term(index).ok().filter(|_| index <= log.last_index())
     }
 
+    /// See [`crate::Group::last_index`].
+    pub(crate) fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
     /// What this leader knows of the other members and of itself. Empty on any other member.
     pub fn progress(&self) -> Vec<Progress> {
         let raft = &self.node.raft;

@@ -354,6 +354,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.core.lock().term_at(index)
     }
 
+    /// The index of the last entry of the log, committed or not.
+    pub fn last_index(&self) -> u64 {
+        self.core.lock().last_index()
+    }
+
     /// Drives the group until it is stopped. Needs its own thread, and starts `hf-log`.
     ///
     /// # Errors

@@ -1,53 +1,68 @@
-//! Tells the continuous backup when the state records of a tenant have changed.
-//!
-//! The backup uploads a tenant's users, leases and other records only after a change. Comparing a
-//! log index saves it from reading the records of all tenants.
+//! Stages the changes of commands, and tells the [journal](super::journal) of them.
 
 use crate::group_state::Tenants;
-use crate::records::stored_tenant::tenant_of_backed_up_record;
-use holdfast_storage::{Change, TenantId};
+use crate::group_state::journal::{Cut, Journal, Trail};
+use holdfast_storage::backend::StoreView;
+use holdfast_storage::{Change, LogPosition, TenantId};
+use parking_lot::{MappedMutexGuard, MutexGuard};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 impl Tenants {
-    /// No entry after this index has changed [`StoredTenant::records`].
-    pub fn records_changed_at(&self, id: TenantId) -> u64 {
-        let indexes = self.change_indexes.lock();
-        let changed = indexes.records.get(&id).copied();
-        changed.unwrap_or(0).max(indexes.installed)
+    /// The journal, which begins with the first call. All commands wait for the guard.
+    pub fn journal(&self) -> MappedMutexGuard<'_, Journal> {
+        MutexGuard::map(self.journal.lock(), |journal| {
+            journal.get_or_insert_with(|| Journal::new(self.store.clone()))
+        })
     }
 
-    /// The index of the last snapshot or repair that this process has begun to install, or 0. It
-    /// rises with each.
-    pub fn installed_at(&self) -> u64 {
-        self.change_indexes.lock().installed
+    /// How many snapshots and repairs this process has begun to install.
+    pub fn installations(&self) -> u64 {
+        self.installations.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn note_installation(&self, index: u64) {
-        let installed = &mut self.change_indexes.lock().installed;
-        *installed = index.max(*installed + 1);
+    /// Runs `install`, which gives one tenant or all their state at `index`.
+    pub(crate) fn install<T>(
+        &self,
+        (tenant, index): (Option<TenantId>, u64),
+        install: impl FnOnce() -> T,
+    ) -> T {
+        self.installations.fetch_add(1, Ordering::SeqCst);
+        let mut journal = self.journal.lock();
+        journal.iter_mut().for_each(|it| it.forget(tenant, index));
+        install()
     }
 
-    /// Notes whose records the entry at `index` changes.
-    pub(crate) fn note_changed_records(&self, changes: &[Change], index: u64) {
-        for id in changes.iter().filter_map(tenant_of_backed_up_record) {
-            self.change_indexes.lock().records.insert(id, index);
+    /// Stages the changes of the entry at `position`.
+    pub(crate) fn stage(&self, position: LogPosition, changes: Vec<Change>) {
+        let mut journal = self.journal.lock();
+        if let Some(journal) = &mut *journal {
+            journal.note(Some(position), &changes);
+        }
+        self.store.stage(position, changes);
+    }
+
+    /// Stages the changes of a queued command. That can take long, so other tenants do not wait.
+    pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
+        if let Some(journal) = &mut *self.journal.lock() {
+            journal.note(None, &changes);
+            journal.staging.push(id);
+        }
+        self.store.stage_between_entries(changes);
+        if let Some(journal) = &mut *self.journal.lock() {
+            journal.staging.retain(|other| *other != id);
         }
     }
 
-    /// Stages the changes of a queued command, which belong to no entry. A view of the current log
-    /// position may lack them, so they count as changes of the next index.
-    pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
-        let changes_records = changes
-            .iter()
-            .any(|change| tenant_of_backed_up_record(change).is_some());
-        let note = |index| {
-            if changes_records {
-                self.change_indexes.lock().records.insert(id, index);
+    /// A new cut of the journal, with the store and a tenant's trail at that moment.
+    pub fn cut_with_view(&self, id: TenantId) -> (Cut, StoreView, Trail) {
+        loop {
+            let mut journal = self.journal();
+            if !journal.staging.contains(&id) {
+                return (journal.cut(), self.store.view(), journal.trail(id).clone());
             }
-        };
-        // While the changes are staged, their log position is unknown. `u64::MAX` makes every view
-        // count as outdated until then.
-        note(u64::MAX);
-        self.store.stage_between_entries(changes);
-        note(self.store.staged_position().index + 1);
+            drop(journal);
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod changes;
 pub(crate) mod committed;
 pub(crate) mod deferred;
 pub(crate) mod hash;
+pub(crate) mod journal;
 pub(crate) mod purged;
 pub(crate) mod reads;
 pub(crate) mod verification;
@@ -39,7 +40,9 @@ pub struct Tenants {
     pub(crate) purged: Mutex<PurgedTenants>,
     /// Held while a repair replaces a tenant's records in the store.
     pub(crate) repairing: Mutex<()>,
-    pub(crate) change_indexes: Mutex<ChangeIndexes>,
+    /// `None` without a continuous backup.
+    pub(crate) journal: Mutex<Option<journal::Journal>>,
+    pub(crate) installations: AtomicU64,
     /// Ordered by key id.
     pub(crate) token_keys: RwLock<Arc<Vec<TokenKeyRecord>>>,
     pub(crate) members: RwLock<Arc<Membership>>,
@@ -239,13 +242,4 @@ impl PurgedTenants {
         self.ids.extend(tenants);
         self.ids.retain(|id| registry.is_former(*id));
     }
-}
-
-/// Log indexes of the last changes in this process. Each is set before the store has the change.
-#[derive(Default)]
-pub(crate) struct ChangeIndexes {
-    /// For each tenant, the last entry that changed a state record which the backup copies.
-    pub(crate) records: HashMap<TenantId, u64>,
-    /// The last installation of a snapshot or repair, which may have changed any record.
-    pub(crate) installed: u64,
 }

@@ -6,7 +6,8 @@ use holdfast_storage::{Change, TenantId};
 
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {
-    pub(crate) tenant: TenantId,
+    /// The number that the tenant had.
+    pub tenant: TenantId,
     /// How many snapshots were installed when the data was found. A further one invalidates
     /// `changes`.
     pub(crate) installs: u64,

@@ -164,8 +164,7 @@ impl Machine {
         let _suspended = backlogs.suspend();
         let applying = tenants.applying.write();
         let installing = tenants.shared.indexes.installing.write();
-        tenants.note_installation(position.index);
-        tenants.store.install(store)?;
+        tenants.install((None, position.index), || tenants.store.install(store))?;
         // From here on nothing can fail.
         let replaced = self.replace(&tenants, state);
         drop(installing);

@@ -252,10 +252,7 @@ impl Machine {
         };
         let touched = self.dispatch_commands(entry, now, results)?;
         self.position = position;
-        tenants.note_changed_records(&self.executor.changes, position.index);
-        tenants
-            .store
-            .stage(position, self.executor.take_changes(&touched));
+        tenants.stage(position, self.executor.take_changes(&touched));
         let deferred = self.executor.notify_changes(&tenants, &touched);
         if let Some(ids) = self.to_verify.take() {
             self.begin_verification(&ids);

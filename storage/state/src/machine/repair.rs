@@ -407,11 +407,10 @@ impl Machine {
         let empty = TenantState::empty(self.options.lease_checkpoint_interval);
         let mut state = repaired.tenant.replace(empty);
         let _applying = tenants.applying.write();
-        tenants.note_installation(self.position.index);
-        tenants.store.stage(
-            self.position,
-            vec![Change::DropMeta(quarantine_key(tenant.id))],
-        );
+        tenants.install((Some(tenant.id), self.position.index), || {
+            let lifted = Change::DropMeta(quarantine_key(tenant.id));
+            tenants.store.stage(self.position, vec![lifted]);
+        });
         state.access_changed_at = tenant.access_changed_at.load(Ordering::Relaxed);
         let before = {
             let _installing = tenants.shared.indexes.installing.write();

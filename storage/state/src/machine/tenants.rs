@@ -220,7 +220,6 @@ impl Machine {
             return;
         };
         tenant.leases.share().set_leases(0);
-        self.tenants.change_indexes.lock().records.remove(&id);
         // Its connections were closed when it was deleted, but the hub may still have watches.
         self.executor.flush_transactions();
         self.executor.messages.push(Message::Auth(AuthNotice {

@@ -5,12 +5,27 @@ use crate::records::error::{RestoreError, damaged};
 use crate::records::tenant_records::stored_revision;
 use crate::records::{record_key, revision_record};
 use crate::tenant_registry::record::tenant_key;
-use crate::tenant_registry::{LAST_TENANT, LIMITS, REGISTRY_ID, Registry, TENANT, TenantUid};
+use crate::tenant_registry::{
+    LAST_TENANT, LIMITS, REGISTRY_ID, Registry, TENANT, TenantRecord, TenantUid,
+};
 use bytes::Bytes;
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::{Change, RecordKind, TenantId};
 
 const REGISTRY_RECORD_KINDS: [u8; 3] = [LAST_TENANT, LIMITS, TENANT];
+
+/// The state of a tenant apart from its rows and records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outline {
+    /// The current revision.
+    pub revision: i64,
+    /// The compacted revision, or 0.
+    pub compacted: i64,
+    /// Whether an import or a rollback is in progress.
+    pub is_importing: bool,
+    /// Whether the tenant exists, and has not moved away.
+    pub is_present: bool,
+}
 
 /// A tenant in a view of the store, which may lag behind the tenant in memory.
 #[derive(Clone, Copy, Debug)]
@@ -31,13 +46,8 @@ impl StoredTenant {
     /// # Errors
     /// [`RestoreError::Read`], [`RestoreError::Record`].
     pub fn read(view: &StoreView, id: TenantId) -> Result<StoredTenant, RestoreError> {
-        let mut registry = Registry::default();
-        for (key, value) in view.meta(&tenant_key(id))? {
-            let restored = registry.restore(&key, &value);
-            restored.map_err(|error| damaged(&key, error))?;
-        }
         Ok(StoredTenant {
-            uid: registry.get(id).map(|record| record.uid),
+            uid: StoredTenant::record(view, id)?.map(|record| record.uid),
             revision: stored_revision(view, id)?,
             compacted: revision_record(view, RecordKind::Compacted, id)?
                 .unwrap_or(0)
@@ -46,6 +56,29 @@ impl StoredTenant {
                 .meta(&record_key(RecordKind::Import, id, &[]))?
                 .is_empty(),
         })
+    }
+
+    /// A tenant's record in the registry of a view.
+    ///
+    /// # Errors
+    /// [`RestoreError::Read`], [`RestoreError::Record`].
+    pub fn record(view: &StoreView, id: TenantId) -> Result<Option<TenantRecord>, RestoreError> {
+        let mut registry = Registry::default();
+        for (key, value) in view.meta(&tenant_key(id))? {
+            let restored = registry.restore(&key, &value);
+            restored.map_err(|error| damaged(&key, error))?;
+        }
+        Ok(registry.get(id).map(|record| TenantRecord::clone(record)))
+    }
+
+    /// Its state, if it is present.
+    pub fn outline(&self) -> Outline {
+        Outline {
+            revision: self.revision,
+            compacted: self.compacted,
+            is_importing: self.is_importing,
+            is_present: true,
+        }
     }
 
     /// The state records that the continuous backup copies unchanged, such as a tenant's users,
