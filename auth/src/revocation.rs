@@ -94,7 +94,7 @@ impl RevocationTarget {
     }
 
     /// Credentials that match this target are revoked if they were issued before this time.
-    pub(crate) fn issued_before(&self) -> u64 {
+    pub fn issued_before(&self) -> u64 {
         match self {
             Self::User { issued_before, .. } => *issued_before,
             Self::Certificate { .. } | Self::Subject { .. } => u64::MAX,

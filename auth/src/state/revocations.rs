@@ -99,6 +99,23 @@ impl AuthState {
         Ok(self.finish_revocation_change(Affected::Everyone, records))
     }
 
+    /// Replaces the list of a state that is being restored, without the limits for new entries.
+    /// Returns how many entries exceed even what a stored state may have; single certificates are
+    /// left out first.
+    pub fn replace_revocations(&mut self, mut all: Vec<Revocation>) -> usize {
+        all.sort_by_key(|entry| std::cmp::Reverse(self.entries_max(&entry.target)));
+        let left_out = all
+            .len()
+            .saturating_sub(ENTRIES_FOR_NEW_USERS_MAX + bounds::USERS);
+        all.truncate(all.len() - left_out);
+        let before = std::mem::take(&mut self.revocations);
+        self.revocations = all.into_iter().map(|it| (it.target.id(), it)).collect();
+        if self.revocations != before {
+            self.bump_revision();
+        }
+        left_out
+    }
+
     pub(super) fn unrevoke(&mut self, ids: &[RevocationId]) -> Applied {
         let removed = ids.iter().filter(|id| self.revocations.remove_mut(id));
         let records = removed

@@ -1,7 +1,9 @@
 //! `holdfast-operator archive`: runs in a Job, and prints its result as one line of JSON. It never
 //! gets the recovery secret, so a keyring is sealed in its arguments and in its log.
 
-use holdfast_backup::continuous::{Archive, OLD_BACKUPS, Recovery, Target, time_text, unix_ms};
+use holdfast_backup::continuous::{
+    Archive, OLD_BACKUPS, Recovery, Target, Wanted, time_text, unix_ms,
+};
 use holdfast_backup::file::encryption::KeySet;
 use k8s_openapi::{ByteString, jiff::Timestamp};
 use serde::{Deserialize, Serialize};
@@ -124,18 +126,23 @@ impl TaskArgs {
         target: Target,
         checks_writer: bool,
     ) -> Result<Opened, Failure> {
-        let recovery = Recovery::open(self.archive()?, timeline, std::env::temp_dir()).await?;
+        let recovery = Recovery::open(
+            self.archive()?,
+            &Wanted::new(timeline, target),
+            std::env::temp_dir(),
+        )
+        .await?;
         recovery.registry(target).await?;
-        let (archive, time) = (self.archive()?, recovery.manifest.time());
+        let (archive, time) = (self.archive()?, recovery.head_manifest().time());
         let mut is_written = false;
         if checks_writer {
             let now_ms = Timestamp::now().as_millisecond().unsigned_abs();
             let left_ms = QUIET_PERIOD_MS.saturating_sub(now_ms.saturating_sub(unix_ms(time)));
             tokio::time::sleep(Duration::from_millis(left_ms)).await;
-            is_written = archive.manifest(&recovery.timeline).await?.time() != time;
+            is_written = archive.manifest(&recovery.head).await?.time() != time;
         }
         Ok(Opened {
-            timeline: recovery.timeline,
+            timeline: recovery.head,
             until: time_text(time),
             newest: archive.newest_timelines().await?,
             is_written,

@@ -124,7 +124,7 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
     while let Some((flow, mut job)) = jobs.queue.pop() {
         let batch = match job.garbage {
             Garbage::Compacted(tenant) => remove_revisions(node, uploader, tenant, &mut job),
-            Garbage::Purged => remove_purged(node),
+            Garbage::Purged => remove_purged(node, uploader),
         };
         job.batches += 1;
         if batch.is_last {
@@ -178,7 +178,7 @@ fn remove_revisions(
     let (metrics, started_at) = (&node.store.metrics, Instant::now());
     let pruned = holdfast_replica::prune(&node.state.tenants, &tenant, max_rows, |rows, bytes| {
         if let Some(uploader) = uploader {
-            uploader.before_drop(&tenant, &rows);
+            uploader.before_drop(tenant.id, &rows);
         }
         node.raft
             .group
@@ -223,9 +223,12 @@ fn remove_revisions(
 }
 
 /// Begins the erasure of one removed tenant.
-fn remove_purged(node: &Node) -> BatchOutcome {
+fn remove_purged(node: &Node, uploader: Option<&Uploader>) -> BatchOutcome {
     match node.state.tenants.find_purged() {
         Ok(Some(found)) => {
+            if let Some(uploader) = uploader {
+                uploader.before_erasure(found.tenant);
+            }
             node.raft
                 .group
                 .with_machine(|applier| applier.machine().drop_purged(found));

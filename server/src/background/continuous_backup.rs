@@ -61,6 +61,10 @@ impl Member for ThisMember {
         self.node.raft.group.term_at(index)
     }
 
+    fn last_index(&self) -> u64 {
+        self.node.raft.group.last_index()
+    }
+
     fn time_ms(&self) -> u64 {
         SystemTime::UNIX_EPOCH
             .elapsed()
@@ -159,7 +163,7 @@ pub(crate) fn start_uploads(
     let timers = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;
-    // *Marks* are the revisions of each second, which a restore to a point in time needs. Their
+    // *Marks* are the states of each second, which a restore to a point in time needs. Their
     // thread has normal priority, so that it misses no second.
     let (running, marking) = (uploader.clone(), uploader.clone());
     std::thread::Builder::new()

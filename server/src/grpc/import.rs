@@ -21,7 +21,7 @@ use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Command, CommandResponse, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep,
     MovePhase, Refusal, RollbackPart, RollbackStep, ServingState, Tenant, TenantError, TenantLimit,
-    Validator,
+    Timeline, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
@@ -75,7 +75,14 @@ impl<'a> ImportService<'a> {
                 .registry()
                 .get(tenant.id)
                 .map(|record| record.uid);
+            let timeline = Timeline::read(&self.node.state.tenants.store().view());
+            let timeline =
+                timeline.map_err(|_| Status::unavailable("etcdserver: cannot read the store"))?;
+            let timelines = [timeline.id, timeline.parent]
+                .into_iter()
+                .filter(|id| *id != 0);
             Ok(pb::ImportStatusResponse {
+                timelines: timelines.map(|id| format!("{id:032x}")).collect(),
                 auth_revision: self.auth().revision(),
                 awaits_rollback: tenant.serving.is(ServingState::AwaitingRollback),
                 uid: uid.unwrap_or_default().to_string(),

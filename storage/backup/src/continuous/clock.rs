@@ -1,4 +1,4 @@
-//! The archive's clock, and the revisions that tenants had at each time.
+//! The archive's clock, and the marks that say which state a tenant had at a time.
 //!
 //! A restore asks for a second by the wall clock. But a wall clock can be set back, and the clocks
 //! of successive leaders differ, so plain times would not be ordered. Time is therefore divided
@@ -6,9 +6,7 @@
 //! 2^44 + Unix milliseconds`. For example, if the clock is set back from 12:00 to 11:00, then 11:01
 //! in period 1 still sorts after 11:59 in period 0.
 
-use holdfast_storage::TenantId;
 use prost::Message;
-use std::collections::HashMap;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -18,14 +16,14 @@ pub(crate) type Stamp = u64;
 /// Milliseconds fit below this until the year 2527.
 pub(crate) const STAMPS_PER_PERIOD: u64 = 1 << 44;
 
-/// Revisions are read twice a second, so that each second has a reading even if one is late.
+/// States are read twice a second, so that each second has a reading even if one is late.
 pub(crate) const READING_INTERVAL_MS: u64 = 500;
 /// A clock was set if it has moved this far against the monotonic one.
 const CLOCK_JUMP_MIN_MS: u64 = 500;
 /// A member and a manifest remember this many periods.
 const PERIODS_MAX: usize = 1_024;
-/// The marks that a member keeps of a tenant. Beyond that, the older ones are thinned out.
-const MARKS_MAX: usize = 1_024;
+/// A second is covered if the tenant's state was read at most this long before it.
+pub(crate) const READING_AGE_MAX_MS: u64 = 999;
 
 /// The milliseconds since the epoch of a time in a manifest.
 pub fn unix_ms(stamp: Stamp) -> u64 {
@@ -39,8 +37,22 @@ pub fn time_text(stamp: Stamp) -> String {
         .unwrap_or_default()
 }
 
-/// An interval in which a clock was observed, and was not set.
-#[derive(Clone, Copy, Message)]
+/// The first whole second that is not before a stamp.
+pub(crate) fn next_second(stamp: Stamp) -> Stamp {
+    stamp + (1_000 - unix_ms(stamp) % 1_000) % 1_000
+}
+
+/// The whole seconds between two known states that neither covers, if there are any.
+pub(crate) fn uncovered_between(earlier: Stamp, later: Stamp) -> Option<Period> {
+    let from = next_second(earlier + READING_AGE_MAX_MS + 1);
+    (from < later).then(|| Period {
+        from,
+        to: later - 1,
+    })
+}
+
+/// An interval in which a clock was observed, and was not set. Also a gap in a backup.
+#[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Period {
     #[prost(uint64, tag = "1")]
     pub(crate) from: Stamp,
@@ -58,8 +70,8 @@ impl Period {
     }
 }
 
-/// States that a tenant had `revision` in an interval: from the first to the last linearizable read
-/// that found this revision.
+/// States that a tenant had one state in an interval: from the first to the last reading that found
+/// it.
 #[derive(Clone, Copy, Message)]
 pub(crate) struct RevisionMark {
     #[prost(uint64, tag = "1")]
@@ -68,6 +80,24 @@ pub(crate) struct RevisionMark {
     pub(crate) to: Stamp,
     #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
+    #[prost(enumeration = "MarkedRecords", tag = "4")]
+    pub(crate) records: i32,
+    /// The compacted revision, or 0 if it is that of the part before.
+    #[prost(int64, tag = "5")]
+    pub(crate) compacted: i64,
+    #[prost(bool, tag = "6")]
+    pub(crate) is_importing: bool,
+}
+
+/// Which state records a tenant had at a mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum MarkedRecords {
+    /// Release 0.3.0 has written the mark.
+    Unknown = 0,
+    /// Those of the part before, with the changes that precede the mark in its own part.
+    Changed = 1,
+    /// Those of its own part.
+    Final = 2,
 }
 
 /// Converts the stamps of a member to those of a manifest, which numbers its periods differently.
@@ -80,23 +110,27 @@ pub(crate) struct ClockAlignment {
 }
 
 impl ClockAlignment {
+    /// The member's stamp for one of the manifest. Earlier ones than it can use precede them all.
+    pub(crate) fn to_local(self, stamp: Stamp) -> Stamp {
+        match stamp.checked_sub(self.in_manifest) {
+            Some(elapsed) => self.local + elapsed,
+            None => self.local.saturating_sub(1),
+        }
+    }
+
     pub(crate) fn convert(self, stamp: Stamp) -> Stamp {
         self.in_manifest
             .saturating_add(stamp.saturating_sub(self.local))
     }
 }
 
-/// The periods and marks that one member has observed. Followers record them too, so that a new
-/// leader can upload the marks that its predecessor has not.
+/// The periods that one member has observed.
 #[derive(Default)]
 pub(crate) struct ArchiveClock {
     /// The periods, oldest first, each with the applied index at its end.
     periods: Vec<(Period, u64)>,
     /// The monotonic time of the last tick.
     monotonic_ms: u64,
-    marks: HashMap<TenantId, Vec<RevisionMark>>,
-    /// The time of the last marks.
-    pub(crate) last_marked_at: Stamp,
 }
 
 impl ArchiveClock {
@@ -118,34 +152,6 @@ impl ArchiveClock {
         self.periods
             .drain(..self.periods.len().saturating_sub(PERIODS_MAX));
         now
-    }
-
-    /// Records the revisions of all tenants, which were read just before `now`.
-    pub(crate) fn mark(&mut self, now: Stamp, revisions: Vec<(TenantId, i64)>) {
-        let mut before = std::mem::take(&mut self.marks);
-        let second = |stamp| (stamp / STAMPS_PER_PERIOD, unix_ms(stamp).div_ceil(1_000));
-        for (id, revision) in revisions {
-            let mut marks = before.remove(&id).unwrap_or_default();
-            let new = RevisionMark {
-                from: now,
-                to: now,
-                revision,
-            };
-            // A restore asks for whole seconds, so a mark replaces one that began in the same
-            // second.
-            match marks.last_mut() {
-                Some(last) if last.revision == revision => last.to = now,
-                Some(last) if second(last.from) == second(now) => *last = new,
-                _ => marks.push(new),
-            }
-            // Thin out the older half by dropping every second mark.
-            if marks.len() > MARKS_MAX {
-                let newer = marks.split_off(MARKS_MAX / 2);
-                marks = marks.into_iter().step_by(2).chain(newer).collect();
-            }
-            self.marks.insert(id, marks);
-        }
-        self.last_marked_at = now;
     }
 
     /// Finds how this member's stamps continue a manifest that ends with the period `last`, and was
@@ -184,18 +190,5 @@ impl ArchiveClock {
             }
         }
         periods.drain(..periods.len().saturating_sub(PERIODS_MAX));
-    }
-
-    /// The marks of a tenant, with the stamps of a manifest.
-    pub(crate) fn marks(&self, alignment: ClockAlignment, tenant: TenantId) -> Vec<RevisionMark> {
-        let all = self.marks.get(&tenant).into_iter().flatten();
-        let convert = |mark: &RevisionMark| RevisionMark {
-            from: alignment.convert(mark.from),
-            to: alignment.convert(mark.to),
-            ..*mark
-        };
-        all.filter(|mark| mark.to >= alignment.local)
-            .map(convert)
-            .collect()
     }
 }

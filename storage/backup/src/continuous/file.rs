@@ -17,7 +17,8 @@ const ROOM_CHECK_BYTES: u64 = 4 << 20;
 /// A download is opened once for this many bytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// One message of a file: a row if it has a revision, and otherwise a mark or a state record.
+/// One message of a file: a row if it has a revision, and otherwise a mark, a change before a mark,
+/// or a state record.
 #[derive(Message)]
 pub(crate) struct PartItem {
     #[prost(bytes = "bytes", tag = "1")]
@@ -39,6 +40,18 @@ pub(crate) struct PartItem {
     writer: u64,
     #[prost(message, optional, tag = "9")]
     pub(crate) mark: Option<RevisionMark>,
+    #[prost(message, optional, tag = "10")]
+    pub(crate) change: Option<RecordChange>,
+}
+
+/// How a state record has changed since the previous mark.
+#[derive(Message)]
+pub(crate) struct RecordChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: Bytes,
+    /// `None` for a deletion.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub(crate) value: Option<Bytes>,
 }
 
 impl PartItem {
@@ -57,6 +70,13 @@ impl PartItem {
         }
     }
 
+    pub(crate) fn of_change((key, value): (Bytes, Option<Bytes>)) -> PartItem {
+        PartItem {
+            change: Some(RecordChange { key, value }),
+            ..PartItem::default()
+        }
+    }
+
     pub(crate) fn of_row(row: Row) -> PartItem {
         PartItem {
             key: row.key,
@@ -68,11 +88,12 @@ impl PartItem {
             lease: row.lease,
             writer: row.writer,
             mark: None,
+            change: None,
         }
     }
 
     pub(crate) fn is_record(&self) -> bool {
-        self.main == 0 && self.mark.is_none()
+        self.main == 0 && self.mark.is_none() && self.change.is_none()
     }
 
     pub(crate) fn into_row(self) -> Option<Row> {

@@ -5,7 +5,10 @@
 //! part of a backup only if the stream has its hash.
 
 use crate::continuous::ArchiveError;
-use crate::continuous::clock::{Period, Stamp, time_text, unix_ms};
+use crate::continuous::clock::{
+    MarkedRecords, Period, RevisionMark, Stamp, next_second, time_text, unix_ms,
+};
+use holdfast_state::Outline;
 use holdfast_storage::level::{FIRST_LEVEL, LevelError, first_release};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -18,6 +21,8 @@ pub(crate) const REGISTRY: &str = "tenants";
 /// A reader keeps a description of each section in memory, so a section counts as at least this
 /// many bytes towards the size of a batch.
 const SECTION_WEIGHT_MIN: u64 = 2 << 10;
+/// Each increment repeats the gaps of its chain, so the oldest are joined beyond this number.
+const GAPS_MAX: usize = 16;
 
 /// The backups of all tenants in one timeline.
 #[derive(Clone, Message)]
@@ -70,6 +75,15 @@ pub struct Manifest {
     /// The number of release 0.2.0's last manifest in this timeline when the leader began, or 0.
     #[prost(uint64, tag = "17")]
     pub(crate) old_number: u64,
+    /// The applied log index at `round_time`.
+    #[prost(uint64, tag = "18")]
+    pub(crate) round_index: u64,
+    /// The number of the parent's last object when this timeline began. 0 if it is unknown.
+    #[prost(uint64, tag = "19")]
+    pub(crate) forked_at: u64,
+    /// When this timeline began, in milliseconds since the epoch. 0 if it is unknown.
+    #[prost(uint64, tag = "20")]
+    pub(crate) began_ms: u64,
 }
 
 /// A checkpoint, and when it was written.
@@ -165,6 +179,9 @@ pub struct Chain {
     /// follows instead of an increment.
     #[prost(bool, tag = "14")]
     pub(crate) is_unproven: bool,
+    /// The seconds since the end of the previous chain whose states are unknown, oldest first.
+    #[prost(message, repeated, tag = "15")]
+    pub(crate) gaps: Vec<Period>,
 }
 
 /// A full backup or an increment, and the state of the tenant that it leads to.
@@ -196,6 +213,56 @@ pub struct Part {
     /// finished.
     #[prost(bool, tag = "9")]
     pub(crate) is_importing: bool,
+    /// The index of the last log entry before it.
+    #[prost(uint64, tag = "10")]
+    pub(crate) index: u64,
+    /// One entry for each import, rollback and raised revision since the part before it.
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) skipped: Vec<SkippedRevisions>,
+}
+
+/// The tenant has served no revision between these two, and has compacted at the second.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct SkippedRevisions {
+    #[prost(int64, tag = "1")]
+    pub(crate) after: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) before: i64,
+}
+
+impl Part {
+    /// A part with this state at this time.
+    pub(crate) fn of(state: Outline, time: Stamp) -> Part {
+        Part {
+            time,
+            until: time,
+            revision: state.revision,
+            compacted: state.compacted,
+            is_importing: state.is_importing,
+            ..Part::default()
+        }
+    }
+
+    pub(crate) fn outline(&self) -> Outline {
+        Outline {
+            revision: self.revision,
+            compacted: self.compacted,
+            is_importing: self.is_importing,
+            is_present: true,
+        }
+    }
+
+    /// The mark of the state that it leads to.
+    pub(crate) fn own_mark(&self) -> RevisionMark {
+        RevisionMark {
+            from: self.time,
+            to: self.time,
+            revision: self.revision,
+            records: MarkedRecords::Final.into(),
+            compacted: self.compacted,
+            is_importing: self.is_importing,
+        }
+    }
 }
 
 /// An object in the directory of a chain.
@@ -216,6 +283,14 @@ impl Chain {
         self.stream_start..self.stream_end
     }
 
+    pub(crate) fn add_gaps(&mut self, gaps: Vec<Period>) {
+        self.gaps.extend(gaps);
+        if let Some(last_joined) = self.gaps.len().checked_sub(GAPS_MAX) {
+            self.gaps[last_joined].from = self.gaps[0].from;
+            self.gaps.drain(..last_joined);
+        }
+    }
+
     /// What it counts towards the size of a batch, in bytes.
     pub(crate) fn weight(&self) -> u64 {
         self.bytes
@@ -224,6 +299,14 @@ impl Chain {
 }
 
 impl History {
+    /// The history of a tenant that was created and removed between two rounds.
+    pub(crate) fn removed_at(time: Stamp) -> History {
+        History {
+            removed: Some(time),
+            ..History::default()
+        }
+    }
+
     /// The same history of a tenant that has not changed until `time`.
     fn extend(&mut self, time: Stamp) {
         if let (Some(chain), None) = (self.chains.last_mut(), self.removed) {
@@ -338,6 +421,26 @@ impl Manifest {
             }
         }
         0
+    }
+
+    /// The first and the last second of each gap in a tenant's backups, in milliseconds since the
+    /// epoch: its states in these were lost, or no member has run.
+    pub fn gaps(&self, history: &History) -> Vec<(u64, u64)> {
+        let (Some(first), Some(last)) = (history.chains.first(), history.chains.last()) else {
+            return Vec::new();
+        };
+        let stops = self.periods.windows(2);
+        let mut gaps = Vec::from_iter(stops.map(|pair| (pair[0].to + 1, pair[1].from - 1)));
+        for gap in history.chains.iter().flat_map(|chain| &chain.gaps) {
+            let within = |it: &Period| (gap.from.max(it.from), gap.to.min(it.to));
+            gaps.extend(self.periods.iter().map(within));
+        }
+        gaps.retain(|(from, to)| first.first_time < *from && from <= to && *to < last.last.until);
+        gaps.sort_unstable();
+        let seconds = gaps
+            .into_iter()
+            .map(|(from, to)| (unix_ms(next_second(from)), unix_ms(to) / 1_000 * 1_000));
+        seconds.filter(|(from, to)| from <= to).collect()
     }
 
     /// The stamp of a Unix second. Fails unless exactly one period contains that second.

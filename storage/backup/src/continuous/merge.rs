@@ -9,14 +9,48 @@ use crate::continuous::file::Download;
 use crate::continuous::manifest::Part;
 use crate::file::{Origin, TemporaryFile};
 use bytes::Bytes;
-use holdfast_state::{CopyPath, TenantRecords, Validator};
+use holdfast_state::{CopyPath, Outline, RecordChanges, TenantRecords, Validator};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 
-/// The TTL of a lease that began and ended between two files, so that neither has it.
+/// The TTL of a lease that began and ended between two known states, so that neither has it.
 const UNKNOWN_LEASE_SECONDS: i64 = 60;
+
+/// One state of a chain.
+pub(crate) struct MergedState {
+    pub(crate) outline: Outline,
+    /// Its records are those of the part at this position, with `changes`.
+    pub(crate) records_part: usize,
+    pub(crate) changes: RecordChanges,
+    /// Whether the tenant had these records at this revision, and not at another.
+    pub(crate) has_own_records: bool,
+}
+
+impl MergedState {
+    pub(crate) fn of_part(files: &[(Part, Download)], position: usize) -> MergedState {
+        MergedState {
+            outline: files[position].0.outline(),
+            records_part: position,
+            changes: RecordChanges::new(),
+            has_own_records: true,
+        }
+    }
+
+    /// Its state records, ordered by key.
+    pub(crate) fn records(&self, files: &[(Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
+        Ok(self.with_changes(records(&files[..=self.records_part])?))
+    }
+
+    fn with_changes(&self, mut records: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
+        records.retain(|(key, _)| !self.changes.contains_key(key));
+        let changes = self.changes.iter();
+        records.extend(changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+        records.sort();
+        records
+    }
+}
 
 /// The state records after the first files of a chain, ordered by key.
 pub(crate) fn records(files: &[(Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
@@ -48,16 +82,22 @@ fn scan(
     Ok(records.into_iter().collect())
 }
 
-/// Writes the snapshot of `revision`, without a SHA-256. Users, roles and the compacted revision
-/// come from `files[records_part]`. Needs memory for all keys. Returns the state records that a
-/// snapshot cannot hold.
+/// Writes the snapshot of a state, without a SHA-256. Needs memory for all keys. Returns the state
+/// records that a snapshot cannot hold.
 pub(crate) fn merge(
     files: &[(Part, Download)],
     (origin, tenant): (Origin, TenantId),
-    (records_part, revision): (usize, i64),
+    state: &MergedState,
     out: &mut TemporaryFile,
 ) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
-    let compacted = files[records_part].0.compacted;
+    let (
+        records_part,
+        Outline {
+            revision,
+            compacted,
+            ..
+        },
+    ) = (state.records_part, state.outline);
     // For each key: the row that the compaction keeps, and its newest lease.
     let mut keys = HashMap::<Box<[u8]>, (Option<Revision>, i64)>::new();
     let mut index_row = |row: Row| {
@@ -74,19 +114,19 @@ pub(crate) fn merge(
             *kept = Some(row.revision);
         }
     };
-    let mut stored = scan(&files[..=records_part], &mut index_row)?;
+    let mut stored = state.with_changes(scan(&files[..=records_part], &mut index_row)?);
     scan(&files[records_part + 1..], index_row)?;
     let (mut head, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
     stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
     (head.revision, head.compacted) = (revision, (compacted > 0).then_some(compacted));
     // The archive has no rows of an unfinished import.
-    if files[records_part].0.is_importing {
+    if state.outline.is_importing {
         // Only a tenant without leases can begin the import again.
         head.leases.clear();
     }
-    // If `revision` lies between two parts, its keys may have leases that the earlier part lacks.
-    // Those come from the later part, or else get a default TTL.
-    if files[records_part].0.revision != revision {
+    // The keys may have leases that earlier records lack. Those come from the later part, or else
+    // get a default TTL.
+    if !state.has_own_records {
         let mut missing: BTreeSet<i64> = keys.values().map(|(_, lease)| *lease).collect();
         for id in head.leases.iter().map(|(id, _)| id).chain([&0]) {
             missing.remove(id);

@@ -17,21 +17,26 @@
 //! * The *manifest* says where each chain begins and ends. The stream has it, too: now and then
 //!   whole, as a *checkpoint*, and otherwise its changes.
 //!
-//! * A *mark* records which revision a tenant had at a time, so that any second can be restored.
+//! * A *mark* records which revision and state records a tenant had at a time, so that any second
+//!   can be restored.
 //!
-//! An increment lacks no row: compactions report rows to the uploader before the store drops them.
-//! If the rows cannot be saved then, a new chain begins.
+//! An increment lacks no row: compactions and erasures report rows to the uploader before the store
+//! drops them. If the rows cannot be saved then, a new chain begins.
 
 mod attachments;
 mod bucket;
+mod choice;
 mod clock;
 mod directory;
 mod error;
 mod fetch;
 mod file;
+mod later_access;
+mod lineage;
 mod manifest;
 mod merge;
 pub mod metrics;
+mod plan;
 mod recovery;
 mod renewal;
 mod retention;
@@ -44,8 +49,10 @@ mod timeline_end;
 mod timelines;
 mod uploader;
 
+pub use choice::Wanted;
 pub use clock::{time_text, unix_ms};
 pub use error::ArchiveError;
+pub use later_access::RestoredAccess;
 pub use manifest::{Chain, History, Manifest, Part};
 pub use recovery::{Downloaded, Recovered, Recovery, Target};
 pub use retention::Retention;

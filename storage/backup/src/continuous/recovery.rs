@@ -2,9 +2,8 @@
 
 use crate::continuous::clock::{Stamp, time_text, unix_ms};
 use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
-use crate::continuous::file::Download;
 use crate::continuous::manifest::REGISTRY;
-use crate::continuous::timelines::Timelines;
+use crate::continuous::plan::{RestorePlan, missing_revision, uncovered};
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest, Part, merge};
 use crate::file::{Backup, Origin};
 use bytes::Bytes;
@@ -13,11 +12,10 @@ use holdfast_storage::TenantId;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// With a store that answers after 30 ms, this reads the 8,640 objects of a day in four seconds.
 const REQUESTS_IN_FLIGHT: usize = 64;
-/// A second is covered if the tenant's revision was read at most this long before it.
-const READING_AGE_MAX_MS: u64 = 999;
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +41,8 @@ pub struct Recovered {
     pub is_importing: bool,
     /// Whether this is [`Target::Newest`], and damage has kept later changes from the archive.
     pub is_interrupted: bool,
+    /// The tenant's number in the archive.
+    pub number: TenantId,
     /// The tenant's serving state according to its own records, without what the registry adds.
     pub serving: ServingState,
     /// The state records for which `backup` has no place, with the tenant's number in the archive.
@@ -52,15 +52,21 @@ pub struct Recovered {
 /// The backups of one timeline.
 pub struct Recovery {
     /// The archive.
-    pub archive: Archive,
+    pub archive: Arc<Archive>,
     /// The timeline's id.
     pub timeline: String,
+    /// The timeline that a restored cluster continues: this one, or the later one that was opened.
+    pub head: String,
     /// Its newest manifest that can be read.
     pub manifest: Manifest,
     /// Why a later manifest cannot be read.
     pub damage: Option<String>,
-    /// Whether no other timeline of the archive was written later, or may have been.
+    /// Whether no other timeline of the archive came after it, or may have.
     pub is_newest: bool,
+    /// The timelines that continue it, each after its parent.
+    pub later: Vec<Recovery>,
+    /// The timelines that other clusters have written beside it, or beside a later one.
+    pub parallel: Vec<Recovery>,
     /// For temporary files.
     pub(crate) directory: PathBuf,
 }
@@ -71,43 +77,7 @@ pub struct Downloaded {
     pub(crate) chains: HashMap<String, FetchedChain>,
 }
 
-/// Which state of a chain is restored.
-struct RestorePlan<'a> {
-    chain: &'a Chain,
-    fetched: &'a FetchedChain,
-    /// The part whose state records are used.
-    records_part: usize,
-    revision: i64,
-    /// When the tenant had `revision`, if that is known.
-    time: Option<Stamp>,
-    /// When the tenant had the state records of `records_part`.
-    records_time: Stamp,
-}
-
 impl Recovery {
-    /// Opens a timeline. If none is named, it chooses the newest one, which must continue all
-    /// others.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
-    pub async fn open(
-        archive: Archive,
-        timeline: Option<&str>,
-        directory: PathBuf,
-    ) -> Result<Recovery, ArchiveError> {
-        let all = Timelines::read(&archive).await?;
-        let newest = all.newest();
-        let (timeline, found) = all.choose(timeline)?;
-        Ok(Recovery {
-            is_newest: newest == [timeline.as_str()],
-            manifest: found.manifest,
-            damage: found.damage.map(|error| error.to_string()),
-            archive,
-            timeline,
-            directory,
-        })
-    }
-
     /// The tenant with this UID, or with this name at the end of the timeline. Otherwise the only
     /// removed tenant of this name.
     ///
@@ -180,8 +150,8 @@ impl Recovery {
         batches
     }
 
-    /// The tenants with their names, limits and CAs, from the last backup before the target. Also
-    /// returns those that were created between the two.
+    /// The tenants with their names, limits and CAs. Release 0.3.0 has only those of the last backup
+    /// before the target, so this also returns the tenants that were created between the two.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -197,7 +167,7 @@ impl Recovery {
             .fetch(self.needed_chains(REGISTRY, target)?, target)
             .await?;
         let plan = self.plan(REGISTRY, &downloaded)?;
-        let records = merge::records(&plan.fetched.parts[..=plan.records_part])?;
+        let records = plan.state.records(&plan.fetched.parts)?;
         let registry = Validator(CopyPath::Archive).registry(&records)?;
         let [from, to] =
             [plan.records_time, plan.time.unwrap_or(0)].map(|time| unix_ms(time) / 1_000);
@@ -216,8 +186,8 @@ impl Recovery {
         Ok((registry, missing))
     }
 
-    /// Downloads what [`Recovery::recover`] and [`Recovery::last_revocations`] need for these
-    /// tenants.
+    /// Downloads what [`Recovery::recover`] and [`Recovery::apply_later_access`] need for
+    /// these tenants.
     ///
     /// # Errors
     /// [`ArchiveError`], except for what concerns a single tenant.
@@ -302,15 +272,15 @@ impl Recovery {
             },
         };
         let ids = (origin, TenantId(plan.chain.tenant_id));
-        let state = (plan.records_part, plan.revision);
         let (backup, other_records) = Backup::in_temporary_file(&self.directory, |file| {
-            merge::merge(files, ids, state, file)
+            merge::merge(files, ids, &plan.state, file)
         })?;
         Ok(Recovered {
             backup,
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
-            is_importing: files[plan.records_part].0.is_importing,
+            is_importing: plan.state.outline.is_importing,
+            number: ids.1,
             is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
             serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
             other_records,
@@ -361,12 +331,7 @@ impl Recovery {
                     .iter()
                     .filter(|it| (it.first_revision..=it.last.revision).contains(&revision));
                 let chain = fitting.min_by_key(|chain| chain.is_damaged);
-                let missing = || {
-                    not_found(format!(
-                        "no backup has revision {revision}: see `holdfastctl backup list`"
-                    ))
-                };
-                Ok(vec![chain.ok_or_else(missing)?])
+                Ok(vec![chain.ok_or_else(|| missing_revision(revision))?])
             }
         }
     }
@@ -400,10 +365,7 @@ impl Recovery {
                 plan.fetched.check_complete().map(|()| plan)
             }
             Target::Revision(revision) => {
-                let mut plan = last_that(chains[0], &|part| part.revision <= revision)?;
-                (plan.time, plan.revision) =
-                    (plan.time.filter(|_| plan.revision == revision), revision);
-                Ok(plan)
+                last_that(chains[0], &|part| part.revision <= revision)?.at_revision(revision)
             }
             Target::Second(second) => {
                 let wanted = self.manifest.stamp(second)?;
@@ -417,105 +379,6 @@ impl Recovery {
             }
         }
     }
-}
-
-impl<'a> RestorePlan<'a> {
-    /// The state of the last part that fits, or else of the full backup.
-    fn last_that(
-        chain: &'a Chain,
-        fetched: &'a FetchedChain,
-        fits: &dyn Fn(&Part) -> bool,
-    ) -> Result<RestorePlan<'a>, ArchiveError> {
-        if fetched.parts.is_empty() {
-            fetched.check_complete()?;
-        }
-        let records_part = fetched
-            .parts
-            .iter()
-            .rposition(|(part, _)| fits(part))
-            .unwrap_or(0);
-        let Part {
-            revision, until, ..
-        } = fetched.parts[records_part].0;
-        Ok(RestorePlan {
-            chain,
-            fetched,
-            records_part,
-            revision,
-            time: Some(until),
-            records_time: until,
-        })
-    }
-
-    /// Moves on to the state at `wanted`. If that time lies between two parts, the marks in the
-    /// later part give the revision.
-    fn at_time(
-        mut self,
-        wanted: Stamp,
-        next_chain: impl FnOnce() -> Result<Option<RestorePlan<'a>>, ArchiveError>,
-    ) -> Result<RestorePlan<'a>, ArchiveError> {
-        let fetched = self.fetched;
-        let (before, _) = &fetched.parts[self.records_part];
-        if wanted <= before.until {
-            (self.time, self.records_time) = (Some(wanted), wanted);
-            return Ok(self);
-        }
-        // The later part is the next increment, or else the full backup of the next chain.
-        let ((next, contents), next_plan) = match fetched.parts.get(self.records_part + 1) {
-            Some(next) => (next, None),
-            None => {
-                fetched.check_complete()?;
-                let full = next_chain()?.ok_or_else(|| uncovered("earlier", before.until))?;
-                (&full.fetched.parts[0], Some(full))
-            }
-        };
-        let (mut time, mut revision) = (wanted, before.revision);
-        if next.revision != revision {
-            time = before.until;
-            contents.items(|item| {
-                if let Some(mark) = item.mark.filter(|mark| mark.from <= wanted) {
-                    (time, revision) = (mark.to.min(wanted), mark.revision);
-                }
-                Ok(())
-            })?;
-        }
-        // Without a recent mark, the revision at `wanted` is unknown.
-        if wanted - time > READING_AGE_MAX_MS {
-            return Err(uncovered("earlier", time.saturating_add(999)));
-        }
-        // Rows after the end of a chain are only in the next chain, which may have compacted them.
-        if revision != before.revision {
-            self = next_plan.unwrap_or(self);
-        }
-        if revision < self.chain.first_revision {
-            return Err(uncovered("earlier", before.until));
-        }
-        (self.time, self.revision) = (Some(time), revision);
-        Ok(self)
-    }
-
-    /// The parts from the full backup up to the last one that is needed.
-    fn files(&self) -> Result<&'a [(Part, Download)], ArchiveError> {
-        let parts = &self.fetched.parts;
-        let Some(last) = parts
-            .iter()
-            .position(|(part, _)| part.revision >= self.revision)
-        else {
-            self.fetched.check_complete()?;
-            return Err(not_found(format!(
-                "no backup has revision {}",
-                self.revision
-            )));
-        };
-        Ok(&parts[..=last.max(self.records_part)])
-    }
-}
-
-fn uncovered(side: &str, time: Stamp) -> ArchiveError {
-    let time = time_text(time);
-    not_found(format!(
-        "no backup covers that second; the nearest {side} state is of {time}"
-    ))
 }
 
 fn not_found(text: impl Into<String>) -> ArchiveError {

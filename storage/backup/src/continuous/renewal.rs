@@ -50,6 +50,7 @@ impl History {
         if let [before @ .., earlier, later] = &mut self.chains[..]
             && earlier.single_state().is_some()
             && earlier.single_state() == later.single_state()
+            && earlier.gaps.is_empty()
             // A full backup has the marks of the revisions since the chain before it.
             && before.last().is_none_or(|it| it.last.revision == earlier.last.revision)
         {

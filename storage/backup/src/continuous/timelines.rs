@@ -1,8 +1,9 @@
-//! Chooses the timeline that a restore reads. Other timelines only say which one is the newest.
+//! Lists the timelines of an archive, and chooses the newest if that is safe.
 
 use crate::continuous::clock::{Period, time_text, unix_ms};
+use crate::continuous::lineage::Lineage;
 use crate::continuous::manifest::timeline_name;
-use crate::continuous::stream::{PREFIX, ReadableManifest};
+use crate::continuous::stream::PREFIX;
 use crate::continuous::{Archive, ArchiveError, Manifest};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,9 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Stands for all timelines of release 0.2.0.
 pub const OLD_BACKUPS: &str = "0.2.0";
 
-/// The manifest of each timeline, or why it cannot be read.
+/// All timelines of an archive.
+#[derive(Default)]
 pub(crate) struct Timelines {
-    all: BTreeMap<String, Result<ReadableManifest, ArchiveError>>,
+    /// Those that can be read, each with its newest intact manifest.
+    pub(crate) lineage: Lineage,
+    /// Why the end of a timeline cannot be read.
+    pub(crate) damage: BTreeMap<String, String>,
+    unreadable: BTreeMap<String, ArchiveError>,
     /// The last manifests of release 0.2.0, each with the id of its timeline and its number.
     old: Vec<(String, u64, OldManifest)>,
 }
@@ -128,22 +134,43 @@ impl Archive {
 impl Timelines {
     /// Fails if the store or the key service does, because an outage must not change the choice.
     pub(crate) async fn read(archive: &Archive) -> Result<Timelines, ArchiveError> {
-        let mut all = BTreeMap::new();
+        let mut all = Timelines::default();
         for id in archive.timelines().await? {
             match archive.readable_manifest(&id).await {
                 Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
-                manifest => all.insert(id, manifest),
-            };
+                Err(error) => drop(all.unreadable.insert(id, error)),
+                Ok(found) => {
+                    let damage = found.damage.map(|error| (id.clone(), error.to_string()));
+                    all.damage.extend(damage);
+                    all.lineage.0.insert(id, found.manifest);
+                }
+            }
         }
-        let old = archive.old_manifests().await?;
-        Ok(Timelines { all, old })
+        all.old = archive.old_manifests().await?;
+        Ok(all)
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &String> {
+        self.lineage.0.keys().chain(self.unreadable.keys())
+    }
+
+    /// Whether a timeline has an object, even a damaged one.
+    pub(crate) fn has(&self, id: &str) -> bool {
+        let is_damaged = |error: &ArchiveError| !matches!(error, ArchiveError::NotFound(_));
+        self.lineage.0.contains_key(id) || self.unreadable.get(id).is_some_and(is_damaged)
+    }
+
+    /// Why no timeline can be read, if there are some.
+    pub(crate) fn into_failure(self) -> Option<ArchiveError> {
+        let mut errors = self.unreadable.into_values();
+        let error = errors.find(|error| !matches!(error, ArchiveError::NotFound(_)));
+        error.filter(|_| self.lineage.0.is_empty())
     }
 
     /// The end and the id of the readable timeline that was written last.
     fn last_end(&self) -> Option<(u64, &String)> {
-        let all = self.all.iter();
-        all.filter_map(|(id, it)| Some((unix_ms(it.as_ref().ok()?.manifest.time()), id)))
-            .max()
+        let all = self.lineage.0.iter();
+        all.map(|(id, it)| (it.end_ms(), id)).max()
     }
 
     fn last_written(&self) -> Option<&String> {
@@ -161,24 +188,21 @@ impl Timelines {
                 *number <= own.old_number
                     || ((1..own.term).contains(&old.term) && old.time_ms() <= unix_ms(own.time()))
             };
-            match (self.all.get(id), self.last_end()) {
-                (Some(Ok(own)), _) if precedes(&own.manifest) => false,
+            match (self.lineage.0.get(id), self.last_end()) {
+                (Some(own), _) if precedes(own) => false,
                 (_, Some((end, last_id))) => last_id == id || end < old.time_ms(),
-                (_, None) => self.all.is_empty(),
+                (_, None) => self.unreadable.is_empty(),
             }
         };
         let newer = self.old.iter().filter(is_newer);
         newer.map(|(.., old)| old.time_ms()).max()
     }
 
-    /// The timelines that the one that was written last does not continue.
-    fn unrelated(&self) -> BTreeSet<&String> {
-        let mut others = BTreeSet::from_iter(self.all.keys());
-        let mut lineage = Vec::from_iter(self.last_written());
+    /// The timelines that are neither `head` nor its ancestors.
+    fn unrelated_to<'a>(&'a self, head: Option<&'a String>) -> BTreeSet<&'a String> {
+        let (mut others, mut lineage) = (BTreeSet::from_iter(self.ids()), Vec::from_iter(head));
         while let Some(id) = lineage.pop() {
-            if let (true, Some(Ok(ReadableManifest { manifest, .. }))) =
-                (others.remove(id), self.all.get(id))
-            {
+            if let (true, Some(manifest)) = (others.remove(id), self.lineage.0.get(id)) {
                 lineage.extend(manifest.ancestors.iter().chain([&manifest.parent]));
             }
         }
@@ -187,8 +211,8 @@ impl Timelines {
 
     /// See [`Archive::newest_timelines`].
     pub(crate) fn newest(&self) -> Vec<String> {
-        let unrelated = self.unrelated().into_iter();
-        let unreadable = unrelated.filter(|id| self.all[*id].is_err());
+        let unrelated = self.unrelated_to(self.last_written()).into_iter();
+        let unreadable = unrelated.filter(|id| self.unreadable.contains_key(*id));
         let old = self.newer_old_backups().map(|_| OLD_BACKUPS.to_owned());
         unreadable
             .chain(self.last_written())
@@ -197,14 +221,31 @@ impl Timelines {
             .collect()
     }
 
+    /// Whether no cluster has taken over from that of a timeline. A rehearsal has not, because it
+    /// began while that cluster was writing.
+    pub(crate) fn is_newest(&self, id: &String) -> bool {
+        let began_earlier = |other: &String| {
+            let other = self.lineage.0.get(other);
+            other.is_some_and(|it| it.began_ms() < self.lineage.0[id].end_ms())
+        };
+        let is_continued = |other: &String| self.lineage.parent_of(other) == Some((id, false));
+        let mut others = self.unrelated_to(Some(id)).into_iter();
+        others.all(|other| began_earlier(other) && !is_continued(other))
+            && !self.has_parallel_ancestor(id)
+            && self.newer_old_backups().is_none()
+    }
+
+    fn has_parallel_ancestor(&self, id: &str) -> bool {
+        let forks = self.lineage.forks(id);
+        forks.iter().any(|(.., is_parallel)| *is_parallel)
+    }
+
     /// The timeline that is named. Without a name, the newest one, which must continue all others.
-    pub(crate) fn choose(
-        mut self,
-        named: Option<&str>,
-    ) -> Result<(String, ReadableManifest), ArchiveError> {
+    pub(crate) fn choose(&mut self, named: Option<&str>) -> Result<String, ArchiveError> {
+        let count = self.ids().count();
         if let Some(until) = self
             .newer_old_backups()
-            .filter(|_| named.is_none() || self.all.is_empty())
+            .filter(|_| named.is_none() || count == 0)
         {
             let until = (until > 0).then(|| format!(", until {}", time_text(until)));
             return Err(ArchiveError::NotFound(format!(
@@ -212,35 +253,44 @@ impl Timelines {
                 until.unwrap_or_default()
             )));
         }
+        let continues_all = |id: &&String| {
+            self.unrelated_to(Some(id)).is_empty() && !self.has_parallel_ancestor(id)
+        };
         let chosen = match named {
             Some(id) => Some(id.to_owned()),
-            None if self.all.len() == 1 => self.all.keys().next().cloned(),
-            None if self.unrelated().is_empty() => self.last_written().cloned(),
-            None => None,
+            None if count == 1 => self.ids().next().cloned(),
+            None => self.last_written().filter(continues_all).cloned(),
         };
-        if let Some((id, manifest)) = chosen.and_then(|id| self.all.remove_entry(&id)) {
-            return Ok((id, manifest?));
+        if let Some(id) = chosen.filter(|id| self.ids().any(|known| known == id)) {
+            return self.unreadable.remove(&id).map_or(Ok(id), Err);
         }
-        let describe =
-            |(id, manifest): (&String, &Result<ReadableManifest, ArchiveError>)| match manifest {
-                Ok(ReadableManifest { manifest: it, .. }) => format!(
-                    "\n{id} of cluster {:x} until {}",
-                    it.cluster_id,
-                    time_text(it.time())
-                ),
-                Err(error) => format!("\n{id}, which cannot be read: {error}"),
-            };
-        let mut sorted = Vec::from_iter(&self.all);
-        sorted.sort_by_key(|(_, it)| it.as_ref().ok().map(|it| unix_ms(it.manifest.time())));
-        let choices: String = sorted.into_iter().map(describe).collect();
+        let choices = self.describe_all();
         Err(ArchiveError::NotFound(match named {
             _ if choices.is_empty() => "--backup-url has no backups".to_owned(),
             Some(_) => format!("give one of these as --timeline:{choices}"),
             None => {
-                format!(
-                    "no timeline continues all others, so give one as --timeline; the newest is last:{choices}"
-                )
+                format!("no timeline continues all others, so give one as --timeline:{choices}")
             }
         }))
+    }
+
+    /// A line for each timeline, in the order of their beginnings.
+    fn describe_all(&self) -> String {
+        let describe = |(id, error)| format!("\n{id}, which cannot be read: {error}");
+        let mut text: String = self.unreadable.iter().map(describe).collect();
+        let mut sorted = Vec::from_iter(&self.lineage.0);
+        sorted.sort_by_key(|(_, it)| it.began_ms());
+        for (id, it) in sorted {
+            let [from, until] = [it.began_ms(), it.end_ms()].map(time_text);
+            text += &format!(
+                "\n{id} of cluster {:x} from {from} until {until}",
+                it.cluster_id
+            );
+            text.extend(self.lineage.parent_of(id).map(|fork| match fork {
+                (parent, true) => format!(", a copy of {parent}, whose cluster went on"),
+                (parent, false) => format!(", which continues {parent}"),
+            }));
+        }
+        text
     }
 }

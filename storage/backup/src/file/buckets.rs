@@ -35,6 +35,9 @@ pub(crate) const FORMAT: &str = "format";
 /// The first release that reads this level, as text. Absent at the first level.
 pub(crate) const RELEASE: &str = "release";
 pub(crate) const CLUSTER_ID: &str = "cluster";
+/// The UID and the name of the tenant, as text. Release 0.3.0 writes neither.
+pub(crate) const TENANT_UID: &str = "tenantUid";
+pub(crate) const TENANT_NAME: &str = "tenantName";
 pub(crate) const OWNED_LEASES: &str = "ownedLeases";
 /// The current revision. There may be no row of it.
 pub(crate) const REVISION: &str = "revision";

@@ -3,7 +3,7 @@
 use crate::file::bolt::{Database, ReadAt};
 use crate::file::import::DatabaseMetadata;
 use crate::file::rows::{KeptRows, RowReader, kept_rows};
-use crate::file::{BackupError, Origin, Progress, buckets};
+use crate::file::{BackupError, Origin, Progress, TenantLabel, buckets};
 
 use holdfast_state::{CopyPath, TenantRecords, Validator};
 use holdfast_storage::lease::LeaseRecord;
@@ -46,6 +46,8 @@ pub struct Contents {
     pub records: TenantRecords,
     /// The cluster that wrote it.
     pub origin: Origin,
+    /// The tenant, if the file names it.
+    pub tenant: Option<TenantLabel>,
     /// What an operator should know before a restore, in whole sentences.
     pub notes: Vec<String>,
     /// The last entry of etcd's log that it contains, and the number of etcd's members.
@@ -146,6 +148,7 @@ impl Contents {
             keys: check.finish(&mut metadata.records, &mut metadata.notes)?,
             records: metadata.records,
             origin: metadata.origin,
+            tenant: metadata.tenant,
             notes: metadata.notes,
             index: metadata.index,
             members: metadata.members,
@@ -198,6 +201,7 @@ impl RowCheck {
             keys: self.finish(&mut records, &mut notes)?,
             records,
             origin,
+            tenant: None,
             notes,
             index: 0,
             members: 0,

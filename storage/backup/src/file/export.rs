@@ -7,7 +7,9 @@ use crate::file::{platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_runtime::threads::CpuYielder;
-use holdfast_state::{AlarmKind, RestoreError, Rollback, TenantRecords, stored_level};
+use holdfast_state::{
+    AlarmKind, RestoreError, Rollback, StoredTenant, TenantRecords, TenantUid, stored_level,
+};
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::level::first_release;
 use holdfast_storage::{Revision, Row, TenantId};
@@ -24,6 +26,22 @@ pub struct Origin {
     pub cluster_id: u64,
     /// Its format level, which a restored cluster keeps. A file of etcd gets the newest.
     pub level: u32,
+}
+
+/// The tenant whose state a file has.
+#[derive(Clone, Debug)]
+pub struct TenantLabel {
+    /// Its UID.
+    pub uid: TenantUid,
+    /// Its name when the file was written.
+    pub name: String,
+}
+
+impl TenantLabel {
+    /// Whether this is its name or its UID.
+    pub fn is_named(&self, name: &str) -> bool {
+        name == self.name || name == self.uid.to_string()
+    }
 }
 
 /// Why a backup was not written.
@@ -80,9 +98,16 @@ pub(crate) fn write_excluding(
     }
     let records = TenantRecords::read(view, tenant)?;
     let level = stored_level(view)?;
-    write_database(records, Origin { cluster_id, level }, file, |add| {
-        (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?))
-    })
+    let label = StoredTenant::record(view, tenant)?.map(|record| TenantLabel {
+        uid: record.uid,
+        name: record.name,
+    });
+    write_database(
+        records,
+        (Origin { cluster_id, level }, label),
+        file,
+        |add| (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?)),
+    )
 }
 
 /// Like [`write`], for a tenant that is in no store.
@@ -95,13 +120,26 @@ pub fn write_rows(
     out: impl Write + Seek,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
 ) -> io::Result<u64> {
-    write_database(records, origin, FileWriter::new(out), rows)
+    write_database(records, (origin, None), FileWriter::new(out), rows)
+}
+
+/// Like [`write_rows`], for a file that a user keeps, and that therefore names its tenant.
+///
+/// # Errors
+/// The errors of `out` and `rows`.
+pub fn write_labelled_rows(
+    records: TenantRecords,
+    source: (Origin, Option<TenantLabel>),
+    out: impl Write + Seek,
+    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
+) -> io::Result<u64> {
+    write_database(records, source, FileWriter::new(out), rows)
 }
 
 /// `rows` passes all rows to its argument, in the order of their revisions.
 pub(crate) fn write_database<E: From<io::Error>>(
     records: TenantRecords,
-    origin: Origin,
+    (origin, label): (Origin, Option<TenantLabel>),
     mut file: FileWriter<impl Write + Seek>,
     rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
 ) -> Result<u64, E> {
@@ -113,6 +151,10 @@ pub(crate) fn write_database<E: From<io::Error>>(
     ];
     let mut own = Vec::from(own.map(|(key, n)| (key, n.to_be_bytes().to_vec())));
     own.push((buckets::RELEASE, first_release(origin.level).into()));
+    if let Some(TenantLabel { uid, name }) = label {
+        own.push((buckets::TENANT_UID, uid.to_string().into()));
+        own.push((buckets::TENANT_NAME, name.into()));
+    }
     file.add_all(buckets::HOLDFAST, own)?;
     let revision = records.revision;
     let compacted = records.compacted.unwrap_or(1).max(1);

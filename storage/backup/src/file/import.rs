@@ -3,7 +3,7 @@
 use crate::file::bolt::{Database, Element};
 use crate::file::buckets::{self, ALARM, HOLDFAST, LEASE, LEASE_OWNERS, META, parse_revision_key};
 use crate::file::elements::{SmallBucket, decode, number, small_bucket};
-use crate::file::{BackupError, Origin, users};
+use crate::file::{BackupError, Origin, TenantLabel, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_state::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
 use holdfast_storage::lease::{LeaseRecord, Owner};
@@ -18,6 +18,7 @@ pub(crate) struct DatabaseMetadata {
     /// Whether Holdfast wrote the file, and no etcd has changed it since.
     pub(crate) is_from_holdfast: bool,
     pub(crate) origin: Origin,
+    pub(crate) tenant: Option<TenantLabel>,
     /// The last entry of the log that the file contains.
     pub(crate) index: u64,
     pub(crate) version: String,
@@ -80,12 +81,21 @@ impl DatabaseMetadata {
                 cluster_id: holdfast_number(buckets::CLUSTER_ID)?,
                 level,
             },
+            tenant: label(&holdfast_bucket).filter(|_| is_from_holdfast),
             index: consistent_index.unwrap_or(0),
             version: version.unwrap_or_default(),
             members,
             notes,
         })
     }
+}
+
+fn label(own: &SmallBucket) -> Option<TenantLabel> {
+    let text = |key: &str| str::from_utf8(&own.get(key.as_bytes())?.value).ok();
+    Some(TenantLabel {
+        uid: holdfast_state::TenantUid::parse(text(buckets::TENANT_UID)?)?,
+        name: text(buckets::TENANT_NAME)?.escape_debug().to_string(),
+    })
 }
 
 fn compaction(meta: &SmallBucket, key: &str) -> Result<Option<i64>, BackupError> {

@@ -35,7 +35,7 @@ pub use bolt::ReadAt;
 pub(crate) use closed_file::ClosedFile;
 pub use contents::{BumpError, Contents, Format, REVISION_MAX};
 pub use error::BackupError;
-pub use export::{ExportError, Origin, write, write_rows};
+pub use export::{ExportError, Origin, TenantLabel, write, write_labelled_rows, write_rows};
 pub use for_import::{LOST_REVOCATIONS_WARNING, LeaseTimes, Role, User, Users, revocation_to_wire};
 pub use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use in_order::Layout;

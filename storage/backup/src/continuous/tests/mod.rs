@@ -3,12 +3,13 @@
 mod faults;
 mod model;
 mod quarantine;
+mod seconds;
 mod stream;
 mod upkeep;
 mod world;
 mod year;
 
-use crate::continuous::{ArchiveError, Recovery, Target};
+use crate::continuous::{ArchiveError, Target};
 use holdfast_auth::AuthChange;
 use holdfast_state::{Command, ImportStep, RollbackPart, RollbackStep, TenantUid};
 use holdfast_storage::{Change, TenantId};
@@ -177,7 +178,7 @@ async fn increments_repeat_no_roles_and_compactions_force_no_full_backup() {
 }
 
 #[tokio::test]
-async fn a_rollback_begins_a_chain_and_its_steps_are_not_backed_up() {
+async fn a_rollback_continues_the_chain_and_its_steps_are_not_backed_up() {
     let mut world = backed_up().await;
     let step =
         |world: &World, step| world.apply(ACME, &Command::Import(ImportStep::Rollback(step)));
@@ -209,7 +210,7 @@ async fn a_rollback_begins_a_chain_and_its_steps_are_not_backed_up() {
     }
     world.round().await;
     world.assert_current().await;
-    assert_eq!(chains(&world).await, 2);
+    assert_eq!(chains(&world).await, 1);
     assert_eq!(revision_at(&world, Target::Revision(2)).await, Ok(2));
     assert!(revision_at(&world, Target::Revision(3)).await.is_err());
 }
@@ -248,8 +249,9 @@ async fn a_cluster_on_old_disks_begins_another_timeline() {
 }
 
 #[tokio::test]
-async fn a_tenant_that_has_no_backup_of_a_second_is_named_and_an_import_is_empty() {
+async fn a_second_before_the_first_round_has_a_new_tenant_and_an_import_is_empty() {
     let mut world = backed_up().await;
+    world.tick().await;
     world.create("new", TenantUid(1));
     let begin = ImportStep::Begin {
         source: "etcd".to_owned(),
@@ -259,14 +261,12 @@ async fn a_tenant_that_has_no_backup_of_a_second_is_named_and_an_import_is_empty
     let ((second, _), _) = (write(&world).await, write(&world).await);
     world.round().await;
     let recovery = world.open(world.timeline().id).await.unwrap();
-    assert_eq!(recovery.registry(second).await.unwrap().1, [TenantUid(1)]);
-    assert!(
-        world
-            .recover(TenantUid(1), Target::Newest)
-            .await
-            .unwrap()
-            .is_importing
-    );
+    let (registry, _) = recovery.registry(second).await.unwrap();
+    assert!(registry.with_uid(TenantUid(1)).is_some());
+    for target in [second, Target::Newest] {
+        let recovered = world.recover(TenantUid(1), target).await;
+        assert!(recovered.unwrap().is_importing);
+    }
     world.assert_current().await;
 }
 
@@ -280,7 +280,7 @@ async fn a_timeline_is_the_default_until_it_has_a_sibling() {
         world.start_on_disks(contents.clone(), index);
         world.advance();
         world.round().await;
-        let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
+        let opened = world.open_named(None).await;
         let own = crate::continuous::manifest::timeline_name(world.timeline().id);
         assert_eq!(
             opened.ok().map(|found| found.timeline),
@@ -309,12 +309,12 @@ async fn the_newest_timeline_is_chosen_although_its_ancestors_cannot_be_read() {
             std::fs::write(object.unwrap().path(), "in cold storage").unwrap();
         }
     }
-    let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
+    let opened = world.open_named(None).await;
     assert!(opened.unwrap().is_newest);
 }
 
 #[tokio::test]
-async fn a_lease_between_two_uploads_is_restored_only_if_it_has_keys() {
+async fn a_lease_between_two_uploads_is_restored_with_or_without_keys() {
     for has_key in [false, true] {
         let mut world = backed_up().await;
         assert!(world.apply(ACME, &Command::LeaseGrant { id: 1, ttl: 99 }));
@@ -328,6 +328,6 @@ async fn a_lease_between_two_uploads_is_restored_only_if_it_has_keys() {
         assert!(world.apply(ACME, &Command::LeaseRevoke { id: 1 }));
         world.round().await;
         let restored = State::of(&world.recover(UID, during).await.unwrap());
-        assert_eq!(restored.leases, Vec::from_iter(has_key.then_some(1)));
+        assert_eq!(restored.leases, [1]);
     }
 }

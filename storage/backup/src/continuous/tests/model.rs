@@ -78,11 +78,7 @@ impl Model {
         let (label, lease) = (format!("t{n}"), i64::from(n));
         let command = match random.random_range(0..40) {
             0..3 => return world.create(&label, TenantUid(random.random())),
-            3 => {
-                world.change(TenantChange::Delete { name, purged_at: 1 });
-                world.change(TenantChange::Purge { id, now: 1 });
-                return;
-            }
+            3 => return world.erase(id, name),
             4 => {
                 world.change(TenantChange::Rename {
                     name,

@@ -179,10 +179,14 @@ async fn a_cluster_on_old_disks_that_has_repeated_a_term_does_not_mix_two_histor
 }
 
 #[tokio::test]
-async fn only_the_last_empty_file_counts_as_a_reserved_name() {
+async fn only_a_last_empty_file_with_a_temporary_file_counts_as_a_reserved_name() {
     let mut world = backed_up().await;
     let last = world.manifest().await.number;
-    fs::write(world.stream_object(last + 1), "").unwrap();
+    let next = world.stream_object(last + 1);
+    fs::write(&next, "").unwrap();
+    let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
+    assert!(refusal.contains("truncated"), "{refusal}");
+    fs::write(format!("{}#7", next.display()), "its contents").unwrap();
     assert_eq!(revision_at(&world, Target::Newest).await, Ok(2));
     fs::write(world.stream_object(last + 2), "").unwrap();
     let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
@@ -190,6 +194,62 @@ async fn only_the_last_empty_file_counts_as_a_reserved_name() {
     assert!(!world.round_within(u64::MAX).await);
     world.round().await;
     world.assert_current().await;
+}
+
+#[tokio::test]
+async fn an_upload_whose_response_was_lost_is_not_taken_for_another_leaders() {
+    let world = World::new(None, String::new());
+    for (contents, is_own) in [("first", true), ("first", true), ("other", false)] {
+        let created = world
+            .archive()
+            .create_object("object", contents.into())
+            .await;
+        assert_eq!(created.unwrap(), is_own);
+    }
+}
+
+#[tokio::test]
+async fn a_cleanup_deletes_the_temporary_files_that_a_crash_has_left() {
+    let mut world = backed_up().await;
+    let directory = world
+        .path_of(world.timeline().id)
+        .join("files/erased/chain");
+    fs::create_dir_all(&directory).unwrap();
+    let [old, recent] = ["part#1", "part#2"].map(|name| directory.join(name));
+    let long_ago = std::time::SystemTime::UNIX_EPOCH;
+    fs::File::create(&old)
+        .unwrap()
+        .set_modified(long_ago)
+        .unwrap();
+    fs::write(&recent, "an upload").unwrap();
+    world.elect();
+    world.round().await;
+    assert_eq!((old.exists(), recent.exists()), (false, true));
+}
+
+#[tokio::test]
+async fn seconds_without_a_known_state_are_listed_as_a_gap_and_refused() {
+    let mut world = backed_up().await;
+    let before = write(&world).await;
+    let start_ms = world.time_ms();
+    // No member takes a reading.
+    for value in 0..3 {
+        world.put(ACME, 0, value, 0);
+        world.advance_by(1_000);
+    }
+    let after = write(&world).await;
+    world.round().await;
+    let manifest = world.manifest().await;
+    let gaps = manifest.gaps(&manifest.histories[&super::UID.to_string()]);
+    assert_eq!(gaps, [(start_ms + 1_000, start_ms + 3_000)]);
+    for second in 1..=3 {
+        let target = Target::Second(start_ms / 1_000 + second);
+        let refusal = revision_at(&world, target).await.unwrap_err();
+        assert!(refusal.contains("no backup covers"), "{refusal}");
+    }
+    for (second, revision) in [before, after] {
+        assert_eq!(revision_at(&world, second).await, Ok(revision));
+    }
 }
 
 /// Writes a manifest of release 0.2.0, and returns its path.
@@ -211,7 +271,7 @@ async fn write_old_manifest(world: &World, timeline: u128, term: u64, offset_ms:
 }
 
 async fn open_newest(world: &World) -> Result<Recovery, String> {
-    let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned());
+    let opened = world.open_named(None);
     opened.await.map_err(|error| error.to_string())
 }
 

@@ -5,7 +5,7 @@ use crate::continuous::stream::{PREFIX, object_name};
 use crate::continuous::uploader::Leader;
 use crate::continuous::{
     Archive, ArchiveError, BackupHealth, Manifest, Member, Recovered, Recovery, Retention, Target,
-    Uploader, UploaderOptions,
+    Uploader, UploaderOptions, Wanted,
 };
 use crate::file::encryption::KeySet;
 use crate::file::{BackupError, Progress};
@@ -126,6 +126,9 @@ impl Member for TestMember {
     }
     fn term_at(&self, index: u64) -> Option<u64> {
         self.0.lock().log.get(&index).copied()
+    }
+    fn last_index(&self) -> u64 {
+        self.0.lock().machine.position().index
     }
     fn time_ms(&self) -> u64 {
         self.0.lock().time_ms
@@ -369,9 +372,26 @@ impl World {
                 revision: tenant.revision(),
             },
         );
+        self.drop_compacted(id);
+    }
+
+    /// Deletes a tenant, and removes its data from the store.
+    pub(super) fn erase(&self, id: TenantId, name: String) {
+        self.change(TenantChange::Delete { name, purged_at: 1 });
+        self.change(TenantChange::Purge { id, now: 1 });
+        if let Some(found) = self.tenants().find_purged().unwrap() {
+            for member in &self.members {
+                member.before_erasure(found.tenant);
+            }
+            self.group.lock().machine.drop_purged(found);
+        }
+    }
+
+    pub(super) fn drop_compacted(&self, id: TenantId) {
+        let tenant = self.tenants().get(id).unwrap();
         let (rows, _) = tenant.index.prune(1_000);
         for member in &self.members {
-            member.before_drop(&tenant, &rows);
+            member.before_drop(id, &rows);
         }
         self.group
             .lock()
@@ -397,7 +417,12 @@ impl World {
 
     pub(super) async fn open(&self, timeline: u128) -> Result<Recovery, ArchiveError> {
         let name = timeline_name(timeline);
-        Recovery::open(self.archive(), Some(&name), self.folder.path().to_owned()).await
+        self.open_named(Some(&name)).await
+    }
+
+    pub(super) async fn open_named(&self, name: Option<&str>) -> Result<Recovery, ArchiveError> {
+        let wanted = Wanted::new(name, Target::Newest);
+        Recovery::open(self.archive(), &wanted, self.folder.path().to_owned()).await
     }
 
     pub(super) async fn recover(

@@ -229,12 +229,7 @@ impl Year {
     }
 
     async fn open(&self) -> Result<Recovery, ArchiveError> {
-        Recovery::open(
-            self.world.archive(),
-            None,
-            self.world.folder.path().to_owned(),
-        )
-        .await
+        self.world.open_named(None).await
     }
 
     /// The tenants that a restore would not give these states. `None` stands for the platform.

@@ -1,32 +1,19 @@
 //! Writes a tenant's next full backup or increment to a temporary file. The file and its
-//! description for the manifest come from one view of the store, so they always agree.
+//! description for the manifest come from one [`Moment`], so they always agree.
 
 use super::leader_context::LeaderContext;
-use super::spool::{Spool, copy_rows};
-use crate::continuous::clock::RevisionMark;
+use super::marks::{Interval, Marks, backed_up};
+use super::readings::Reading;
+use super::records::{RecordHashes, write_records};
+use super::spool::{SavedRows, scan_rows};
+use crate::continuous::clock::{Period, Stamp};
 use crate::continuous::file::{PartItem, PartWriter};
 use crate::continuous::{ArchiveError, Part};
 use crate::file::TemporaryFile;
-use aws_lc_rs::digest::{SHA256, digest};
-use bytes::Bytes;
-use holdfast_state::{StoredTenant, TenantRecord, TenantUid, registry_record_tenant};
+use holdfast_state::{Cut, Outline, StoredTenant, TenantUid, Trail};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
-use parking_lot::Mutex;
-use prost::Message;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
-
-/// The hashes of a tenant's state records at a log index, by their keys.
-#[derive(Clone)]
-pub(super) struct RecordHashes {
-    pub(super) index: u64,
-    hashes: Arc<BTreeMap<Vec<u8>, u64>>,
-    /// Only for the registry: the tenants that a restore includes, each with the id of its latest
-    /// move.
-    pub(super) moves: Arc<Vec<(TenantId, TenantUid, u128)>>,
-}
 
 /// A file that waits for its upload.
 pub(super) struct CapturedPart {
@@ -34,8 +21,8 @@ pub(super) struct CapturedPart {
     pub(super) file: Option<TemporaryFile>,
     pub(super) part: Part,
     pub(super) records: RecordHashes,
-    /// Keeps the spool's disk space reserved until the file is dropped.
-    _units: Vec<OwnedSemaphorePermit>,
+    /// The seconds since the part before it that cannot be restored.
+    pub(super) gaps: Vec<Period>,
 }
 
 /// What is backed up: a tenant, or without a UID the registry.
@@ -44,164 +31,248 @@ pub(super) struct BackupSource {
     pub(super) shared: Arc<LeaderContext>,
     pub(super) id: TenantId,
     pub(super) uid: Option<TenantUid>,
-    pub(super) spool: Arc<Mutex<Spool>>,
     /// The state records of the last part. `None` until this leader has compared that part with its
     /// store.
     pub(super) records: Option<RecordHashes>,
 }
 
+/// All that a member has of a tenant at one cut of the journal.
+pub(super) struct Moment {
+    pub(super) cut: Cut,
+    time: Stamp,
+    view: StoreView,
+    saved: SavedRows,
+    trail: Trail,
+    /// The readings since the last part, with the stamps of the manifest.
+    readings: Vec<Reading>,
+}
+
+impl Moment {
+    /// Whether the tenant was removed, or has moved away.
+    pub(super) fn has_departed(&self) -> bool {
+        !self.trail.latest().is_present && !self.trail.steps.is_empty()
+    }
+
+    /// The time of the first reading without the tenant, or else that of this moment.
+    fn departed_at(&self) -> Stamp {
+        let steps = self.trail.steps.iter().rev();
+        let first = steps.take_while(|it| !it.outline.is_present).last();
+        let is_after = |it: &&Reading| first.is_some_and(|step| step.cut.number <= it.cut.number);
+        let found = self.readings.iter().find(is_after);
+        found.map_or(self.time, |reading| reading.time)
+    }
+}
+
 impl BackupSource {
-    /// Writes the file that follows `last`. `None` if an increment cannot follow it.
-    pub(super) fn capture(
-        &self,
-        last: &Part,
-        is_full: bool,
-    ) -> Result<Option<CapturedPart>, ArchiveError> {
+    /// The present moment, for the part that follows `last`.
+    pub(super) fn moment(&self, last: &Part) -> Result<Moment, ArchiveError> {
         let uploader = &self.shared.uploader;
-        // The spool has the rows that compactions have dropped since `last`. Its lock is held while
-        // the view is taken, so that each row is in the spool or in the view.
-        let mut spool = self.spool.lock();
-        let view = uploader.tenants.store().view();
-        let mut part = self.describe(&view, last)?;
-        let saved = spool.restart(Some(part.revision));
-        drop(spool);
-        // A full backup copies all rows. An increment appends the remaining ones to the spool's
-        // file.
-        let (after, writer) = match saved.continues_after() {
-            _ if is_full => (0, None),
-            Some(after) if continues(last, &part) => (after, saved.writer),
-            _ => return Ok(None),
+        // The spool's lock is held while the view is taken, so that each row is in one of the two.
+        let spool = uploader.spool(self.id);
+        let mut spool = spool.lock();
+        let (cut, view, trail) = uploader.tenants.cut_with_view(self.id);
+        let mut readings = self.shared.readings_after(last.until);
+        readings.retain(|reading| reading.cut.number < cut.number);
+        if self.shared.is_outdated() {
+            return Err(ArchiveError::Conflict("the tenant was replaced"));
+        }
+        Ok(Moment {
+            time: self.shared.now().max(last.until),
+            saved: spool.saved(),
+            cut,
+            view,
+            trail,
+            readings,
+        })
+    }
+
+    /// The full backup of the tenant as it was created, if the journal has that state, and `last`
+    /// is of no other life of it in this cluster.
+    pub(super) fn creation(&self, last: &Part) -> Result<Option<CapturedPart>, ArchiveError> {
+        let uploader = &self.shared.uploader;
+        let first = {
+            let mut journal = uploader.tenants.journal();
+            let trail = journal.trail(self.id);
+            let first = trail.steps.front().filter(|_| trail.is_from_creation);
+            first.cloned()
         };
-        let mut writer =
-            writer.map_or_else(|| PartWriter::create(&uploader.options.directory), Ok)?;
-        let add = |row: &PartItem| writer.add(row).map(|()| true);
-        if !copy_rows(&view, self.id, (after, part.revision), add)? && !is_full {
+        let is_new = |it: &Outline| it.is_importing || (it.revision == 1 && last.id == 0);
+        let Some(first) = first.filter(|step| is_new(&step.outline)) else {
             return Ok(None);
-        }
-        let records = self.write_records(&view, &mut part, is_full, &mut writer)?;
-        let state = |part: &Part| (part.revision, part.compacted, part.records_hash);
-        let has_changed = is_full || state(&part) != state(last);
-        // Add the marks since `last`, which tell a restore the revision of each second.
-        let mut marks = uploader.clock.lock().marks(self.shared.alignment, self.id);
-        marks.retain(|mark| {
-            mark.to > last.until && (last.revision..=part.revision).contains(&mark.revision)
-        });
-        marks.push(RevisionMark {
-            from: part.time,
-            to: part.time,
-            revision: part.revision,
-        });
-        for mark in marks {
-            writer.add(&PartItem::of_mark(mark))?;
-        }
-        let file = has_changed.then(|| writer.finish()).transpose()?;
+        };
+        // The list of tenants may have it at any time after the last reading without it.
+        let Some(time) = self.shared.last_reading_before(first.cut.number) else {
+            return Ok(None);
+        };
+        let mut part = Part::of(backed_up(first.outline), (time + 1).max(last.until));
+        part.index = first.cut.index;
+        let changes = first.records.iter().flat_map(|all| all.iter());
+        let all = changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+        let mut writer = PartWriter::create(&uploader.options.directory)?;
+        // Later changes may have the number of the same cut.
+        let records = (all.collect(), first.cut.number - 1);
+        let records = write_records(records, None, &mut part, &mut writer)?;
+        writer.add(&PartItem::of_mark(part.own_mark()))?;
         Ok(Some(CapturedPart {
-            file,
+            file: Some(writer.finish()?),
             part,
             records,
-            _units: saved.units,
+            gaps: Vec::new(),
         }))
     }
 
-    /// Describes the tenant's state in `view`, as the part that follows `last`.
-    fn describe(&self, view: &StoreView, last: &Part) -> Result<Part, ArchiveError> {
-        let time = self.shared.now().max(last.until);
-        if view.is_quarantined(self.id) {
+    /// The increment from `last` to `moment`. `None` if rows are missing for that.
+    pub(super) fn increment(
+        &self,
+        last: &Part,
+        moment: &Moment,
+    ) -> Result<Option<CapturedPart>, ArchiveError> {
+        let interval = Interval::new(&moment.trail, last, self.shared.index_of(last));
+        let (outline, changes) = interval.last_served();
+        let mut part = if moment.has_departed() {
+            Part::of(outline, moment.departed_at().max(last.until))
+        } else {
+            self.describe(last, moment)?
+        };
+        let complete_after = moment.saved.complete_after;
+        let has_rows = part.revision == last.revision
+            || last.revision >= complete_after.max(moment.trail.compacted_before);
+        let is_known = interval.is_complete() || (continues(last, &part) && !moment.has_departed());
+        if !has_rows || !is_known || part.revision < last.revision {
+            return Ok(None);
+        }
+        let mut writer = PartWriter::create(&self.shared.uploader.options.directory)?;
+        if !self.write_new_rows(moment, &interval, (last, &mut part), &mut writer)? {
+            return Ok(None);
+        }
+        part.records_hash = last.records_hash;
+        let records = if moment.has_departed() {
+            // The store may have dropped the records.
+            part.records_hash ^= u64::from(!changes.is_empty());
+            for (key, value) in changes {
+                writer.add(&PartItem::of_record(key, value))?;
+            }
+            RecordHashes::default()
+        } else {
+            self.write_changed_records(moment, &mut part, &mut writer)?
+        };
+        let revisions = last.revision..=part.revision;
+        let marks = interval.marks(&moment.readings, &part, revisions, true);
+        let state = |part: &Part| (part.outline(), part.records_hash);
+        let has_changed = marks.has_changes || state(&part) != state(last);
+        let mut captured = finish(writer, part, records, marks)?;
+        if !has_changed {
+            (captured.file, captured.gaps) = (None, Vec::new());
+        }
+        Ok(Some(captured))
+    }
+
+    /// The full backup of `moment`. `last` is the last part of the previous chain, if it has an id.
+    pub(super) fn full(&self, last: &Part, moment: &Moment) -> Result<CapturedPart, ArchiveError> {
+        let mut part = self.describe(last, moment)?;
+        let mut writer = PartWriter::create(&self.shared.uploader.options.directory)?;
+        scan_rows(&moment.view, self.id, (0, part.revision), |row| {
+            Ok(writer.add(&PartItem::of_row(row)).map(|()| true)?)
+        })?;
+        let all = StoredTenant::records(&moment.view, self.id)?;
+        let records = write_records((all, moment.cut.number), None, &mut part, &mut writer)?;
+        let last = if last.id == 0 { &part } else { last };
+        let interval = Interval::new(&moment.trail, last, self.shared.index_of(last));
+        let revisions = last.revision.max(part.compacted)..=part.revision;
+        let marks = interval.marks(&moment.readings, &part, revisions, false);
+        finish(writer, part, records, marks)
+    }
+
+    /// Describes the tenant's stored state, as the part that follows `last`.
+    fn describe(&self, last: &Part, moment: &Moment) -> Result<Part, ArchiveError> {
+        if moment.view.is_quarantined(self.id) {
             let tenant = self.shared.uploader.tenants.get(self.id);
             let name = tenant.map_or(self.id.to_string(), |it| it.name().to_string());
             return Err(ArchiveError::NoGoodCopy(name));
         }
-        let mut stored = StoredTenant::read(view, self.id)?;
-        if stored.uid != self.uid || self.shared.is_outdated() {
+        let stored = StoredTenant::read(&moment.view, self.id)?;
+        if stored.uid != self.uid || moment.has_departed() {
             return Err(ArchiveError::Conflict("the tenant was removed or replaced"));
         }
-        // A tenant in an import is backed up as empty. But if its last backup has data, as in a
-        // rollback, that backup stays the newest until the import ends.
-        if stored.is_importing {
-            if last.revision > 1 {
-                let replaced = self.uid.map(|uid| (uid.to_string(), time));
-                self.shared.replaced_at.lock().extend(replaced);
-                return Err(ArchiveError::Conflict("the tenant is being replaced"));
-            }
-            (stored.revision, stored.compacted) = (1, 0);
+        // If the last backup has data, as in a rollback, it stays the newest until the import ends.
+        if stored.is_importing && last.revision > 1 {
+            let replaced = self.uid.map(|uid| (uid.to_string(), moment.time));
+            self.shared.replaced_at.lock().extend(replaced);
+            return Err(ArchiveError::Conflict("the tenant is being replaced"));
         }
         Ok(Part {
-            time,
-            until: time,
-            revision: stored.revision,
-            compacted: stored.compacted,
-            records_hash: last.records_hash,
-            is_importing: stored.is_importing,
-            ..Part::default()
+            index: moment.cut.index,
+            ..Part::of(backed_up(stored.outline()), moment.time)
         })
     }
 
-    /// Writes the state records that the chain lacks.
-    fn write_records(
+    /// Writes the rows after `last`, and notes in `part` which revisions were skipped. Returns
+    /// `false` if a revision has no row although no import or rollback explains that.
+    fn write_new_rows(
         &self,
-        view: &StoreView,
+        moment: &Moment,
+        interval: &Interval<'_>,
+        (last, part): (&Part, &mut Part),
+        writer: &mut PartWriter,
+    ) -> Result<bool, ArchiveError> {
+        let (breaks, mut previous, mut is_whole) = (interval.breaks(), last.revision, true);
+        let mut check = |revision: i64| {
+            let mut all = breaks.iter().map(|(revisions, _)| revisions);
+            while is_whole && previous + 1 < revision {
+                let explaining = all.find(|it| it.contains(&previous) && *it.end() > previous);
+                is_whole = explaining.is_some();
+                previous = explaining.map_or(previous, |it| *it.end());
+            }
+            previous = revision;
+        };
+        let (source, revisions) = ((&moment.view, self.id), (last.revision, part.revision));
+        moment.saved.read(source, revisions, |row| {
+            check(row.revision.main);
+            writer.add(&PartItem::of_row(row))
+        })?;
+        check(part.revision + 1);
+        part.skipped = breaks.into_iter().map(|(_, skipped)| skipped).collect();
+        part.skipped.retain(|it| it.before <= part.revision);
+        Ok(is_whole)
+    }
+
+    fn write_changed_records(
+        &self,
+        moment: &Moment,
         part: &mut Part,
-        is_full: bool,
         writer: &mut PartWriter,
     ) -> Result<RecordHashes, ArchiveError> {
-        let known = self.records.as_ref().filter(|_| !is_full);
-        let changed_at = self.shared.uploader.tenants.records_changed_at(self.id);
-        if let Some(known) = known.filter(|known| known.index >= changed_at) {
+        let known = self.records.as_ref();
+        if let Some(known) = known.filter(|known| known.cut >= moment.trail.records_cut) {
             return Ok(known.clone());
         }
-        let all = StoredTenant::records(view, self.id)?;
-        let moves = all.iter().filter_map(|(key, value)| {
-            let id = registry_record_tenant(key)?;
-            let record = TenantRecord::from_bytes(value.clone()).filter(|it| !it.is_elsewhere())?;
-            Some((id, record.uid, record.last_move?.id))
-        });
-        let moves = Arc::new(moves.collect());
-        let all: Vec<PartItem> = all
-            .into_iter()
-            .map(|(key, value)| PartItem::of_record(key, Some(value)))
-            .collect();
-        let hashes: BTreeMap<_, _> = all
-            .iter()
-            .map(|item| (item.key.to_vec(), hash(item)))
-            .collect();
-        let joined: Vec<u8> = hashes
-            .values()
-            .flat_map(|hash| hash.to_be_bytes())
-            .collect();
-        let before = std::mem::replace(&mut part.records_hash, hash(&joined));
-        // Write the changed records, and a deletion for each removed one. Without known hashes, all
-        // records count as changed.
-        if is_full || before != part.records_hash {
-            part.has_all_records = known.is_none();
-            let old = known.map(|known| known.hashes.clone()).unwrap_or_default();
-            for item in all
-                .iter()
-                .filter(|item| old.get(&item.key[..]) != hashes.get(&item.key[..]))
-            {
-                writer.add(item)?;
-            }
-            for key in old.keys().filter(|key| !hashes.contains_key(*key)) {
-                writer.add(&PartItem::of_record(Bytes::copy_from_slice(key), None))?;
-            }
-        }
-        Ok(RecordHashes {
-            index: view.position().index,
-            hashes: Arc::new(hashes),
-            moves,
-        })
+        let all = StoredTenant::records(&moment.view, self.id)?;
+        Ok(write_records(
+            (all, moment.cut.number),
+            known,
+            part,
+            writer,
+        )?)
     }
 }
 
-/// Whether an increment can lead from `last` to `next`. An import begins at revision 1, and its
-/// rows before the compaction are no history.
-fn continues(last: &Part, next: &Part) -> bool {
-    last.is_importing == next.is_importing && !(last.revision == 1 && next.compacted > 1)
+fn finish(
+    mut writer: PartWriter,
+    part: Part,
+    records: RecordHashes,
+    marks: Marks,
+) -> Result<CapturedPart, ArchiveError> {
+    marks.items.iter().try_for_each(|item| writer.add(item))?;
+    Ok(CapturedPart {
+        file: Some(writer.finish()?),
+        part,
+        records,
+        gaps: marks.gaps,
+    })
 }
 
-fn hash(message: &impl Message) -> u64 {
-    let first = digest(&SHA256, &message.encode_to_vec())
-        .as_ref()
-        .first_chunk()
-        .copied();
-    u64::from_be_bytes(first.unwrap_or_default())
+/// Whether no import can have ended between two parts. An import begins at revision 1, and its rows
+/// before the compaction are no history.
+fn continues(last: &Part, next: &Part) -> bool {
+    last.is_importing == next.is_importing && !(last.revision == 1 && next.compacted > 1)
 }

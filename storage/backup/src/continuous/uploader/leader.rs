@@ -4,7 +4,7 @@
 //! object of the stream. Between rounds, it does the *upkeep*: it renews old chains by full
 //! backups, and verifies chains by reading them back.
 
-use super::leader_context::LeaderContext;
+use super::leader_context::{Covered, LeaderContext};
 use super::takeover::SUPERSEDED;
 use super::tenant::TenantBackup;
 use super::verification::Verifier;
@@ -12,7 +12,7 @@ use super::{UpkeepStatus, Uploader};
 use crate::continuous::clock::{Stamp, unix_ms};
 use crate::continuous::manifest::{Milestone, REGISTRY, timeline_name};
 use crate::continuous::stream::{CHECKPOINT_OBJECTS, PREFIX, object_name};
-use crate::continuous::{ArchiveError, Chain, Manifest};
+use crate::continuous::{ArchiveError, Chain, History, Manifest};
 use holdfast_state::{REGISTRY_ID, ServingState, Tenant, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
 use object_store::PutPayload;
@@ -42,8 +42,11 @@ pub(crate) struct Leader {
     written: Option<Arc<Manifest>>,
     /// The next object with its whole manifest, if the attempt to write it has failed.
     unwritten: Option<(Arc<Manifest>, PutPayload)>,
-    /// The time of the last checkpoint.
+    /// What the journal may release when that object is written.
+    covered: Vec<Covered>,
+    /// The time of the last checkpoint, and the id of its key.
     checkpoint_time: Stamp,
+    checkpoint_key: u64,
     /// The backup state of each tenant, by UID. `None` while an upload task owns it.
     backups: HashMap<String, Option<TenantBackup>>,
     /// The UIDs of the tenants that the last round has left out, for lack of a good copy.
@@ -82,10 +85,11 @@ impl Leader {
             term,
             alignment,
             inherited_index: manifest.log_index,
+            inherited_round: (manifest.round_time, manifest.round_index),
             sections: Mutex::default(),
             needs_checkpoint: false.into(),
             manifest: Mutex::new(manifest),
-            installed_at: uploader.tenants.installed_at(),
+            installations: uploader.tenants.installations(),
             replaced_at: Mutex::default(),
         };
         let tenants = uploader.tenants.all().into_iter();
@@ -95,7 +99,9 @@ impl Leader {
             shared: Arc::new(shared),
             written: None,
             unwritten: None,
+            covered: Vec::new(),
             checkpoint_time: 0,
+            checkpoint_key: 0,
             backups: HashMap::new(),
             uploads: JoinSet::new(),
             renewals: Vec::new(),
@@ -278,6 +284,7 @@ impl Leader {
         upload_timeout: Duration,
     ) -> Result<Arc<Manifest>, ArchiveError> {
         self.skipped.clear();
+        let index = self.shared.uploader.tenants.store().staged_position().index;
         let mut started = HashSet::new();
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
             self.finish_upload(backup);
@@ -297,11 +304,15 @@ impl Leader {
             started.extend(self.start_upload(id, Some(uid), now));
         }
         self.wait_for_uploads(&mut started, upload_timeout).await;
-        self.shared.manifest.lock().round_time = now;
+        {
+            let mut manifest = self.shared.manifest.lock();
+            (manifest.round_time, manifest.round_index) = (now, index);
+        }
         self.write_object().await
     }
 
-    /// Records new, renamed and removed tenants, and returns the present ones.
+    /// Records new, renamed and removed tenants. Returns the present ones, and the removed ones
+    /// whose last changes the archive lacks.
     fn update_tenants(&mut self, now: Stamp) -> Vec<(TenantId, TenantUid)> {
         let LeaderContext {
             uploader, manifest, ..
@@ -327,16 +338,26 @@ impl Leader {
             history.name.clone_from(&record.name);
             (history.created_at, history.removed) = (record.created_at, None);
         }
-        self.backups.retain(|uid, _| {
-            histories
-                .get(uid)
-                .is_some_and(|history| history.removed.is_none())
-        });
-        uploader
-            .spools
-            .lock()
-            .retain(|_, spool| spool.strong_count() > 0);
-        all.iter().map(|(id, record)| (*id, record.uid)).collect()
+        let mut found = Vec::from_iter(all.iter().map(|(id, record)| (*id, record.uid)));
+        let departed = uploader.tenants.journal().departed();
+        for (id, record) in departed {
+            let history = histories
+                .entry(record.uid.to_string())
+                .or_insert(History::removed_at(now));
+            if history.removed.is_some() {
+                history.name.clone_from(&record.name);
+                found.push((id, record.uid));
+            } else if !found.contains(&(id, record.uid)) {
+                // The tenant continues under another number.
+                let mut journal = uploader.tenants.journal();
+                let cut = journal.cut();
+                journal.release(id, cut, i64::MAX);
+            }
+        }
+        let uids = HashSet::<String>::from_iter(found.iter().map(|(_, uid)| uid.to_string()));
+        self.backups
+            .retain(|uid, _| uid == REGISTRY || uids.contains(uid));
+        found
     }
 
     /// Starts an upload if a tenant has changed, and returns its key in the manifest then.
@@ -438,8 +459,11 @@ impl Leader {
         uploader.options.retention.expire(&mut next);
         let (number, time) = (next.number, next.time());
         let age_max = CHECKPOINT_INTERVAL.min(uploader.options.full_interval / 2);
+        // The newest state must not need a key that was rotated.
+        let key = uploader.archive.key_id();
         let previous = self.written.as_ref().filter(|written| {
             number - written.checkpoint < CHECKPOINT_OBJECTS
+                && key == self.checkpoint_key
                 && Duration::from_millis(time.abs_diff(self.checkpoint_time)) < age_max
                 && written
                     .histories
@@ -448,7 +472,7 @@ impl Leader {
                 && !shared.needs_checkpoint.swap(false, Relaxed)
         });
         if previous.is_none() {
-            (next.checkpoint, self.checkpoint_time) = (number, time);
+            (next.checkpoint, self.checkpoint_time, self.checkpoint_key) = (number, time, key);
             let is_due =
                 |last: &Milestone| time.abs_diff(last.time) >= uploader.cleanup_interval_ms();
             if next.milestones.last().is_none_or(is_due) {
@@ -456,7 +480,9 @@ impl Leader {
             }
         }
         let manifest = next.clone();
-        let sections = std::mem::take(&mut *shared.sections.lock()).encoded;
+        let pending = std::mem::take(&mut *shared.sections.lock());
+        let sections = pending.encoded;
+        self.covered = pending.covered;
         next.number += 1;
         drop(next);
         let changes = previous.map(|previous| manifest.clone().changes_since(previous));
@@ -506,6 +532,10 @@ impl Leader {
         }
         uploader.member.record_upload(false, bytes as u64);
         (self.written, self.unwritten) = (Some(manifest.clone()), None);
+        for it in self.covered.drain(..) {
+            let tenants = &uploader.tenants;
+            tenants.journal().release(it.tenant, it.cut, it.revision);
+        }
         shared.record_complete_time(&manifest);
         self.record_archived_moves(&manifest);
         Ok(manifest)

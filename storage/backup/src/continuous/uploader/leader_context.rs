@@ -1,9 +1,12 @@
 //! The state that a leader shares with its upload, verification and cleanup tasks.
 
 use super::Uploader;
-use crate::continuous::clock::{ClockAlignment, READING_INTERVAL_MS, Stamp, unix_ms};
+use super::readings::Reading;
+use crate::continuous::clock::{ClockAlignment, Period, READING_INTERVAL_MS, Stamp, unix_ms};
 use crate::continuous::stream::Section;
 use crate::continuous::{Manifest, Part};
+use holdfast_state::Cut;
+use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::HashMap;
@@ -19,6 +22,16 @@ pub(super) struct PendingSections {
     /// Each with the number of its tenant.
     pub(super) encoded: Vec<(u32, Vec<u8>)>,
     total_bytes: usize,
+    /// What the journal may release when the object is written.
+    pub(super) covered: Vec<Covered>,
+}
+
+/// A manifest has a tenant's changes up to this cut and revision.
+#[derive(Clone, Copy)]
+pub(super) struct Covered {
+    pub(super) tenant: TenantId,
+    pub(super) cut: Cut,
+    pub(super) revision: i64,
 }
 
 /// What the tasks of a leader share.
@@ -35,10 +48,12 @@ pub(super) struct LeaderContext {
     pub(super) needs_checkpoint: AtomicBool,
     /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
     pub(super) replaced_at: Mutex<HashMap<String, Stamp>>,
-    /// `Tenants::installed_at` when this leader began; see [`Self::is_outdated`].
-    pub(super) installed_at: u64,
+    /// `Tenants::installations` when this leader began; see [`Self::is_outdated`].
+    pub(super) installations: u64,
     /// The log index of the previous leader's last manifest.
     pub(super) inherited_index: u64,
+    /// The time and the applied index at the beginning of that manifest's round.
+    pub(super) inherited_round: (Stamp, u64),
 }
 
 impl LeaderContext {
@@ -46,14 +61,47 @@ impl LeaderContext {
     pub(super) fn now(&self) -> Stamp {
         let mut now = self.uploader.tick();
         if self.uploader.member.leading_term() != Some(self.term) {
-            now = now.min(self.uploader.clock.lock().last_marked_at + READING_INTERVAL_MS);
+            let read_at = self.uploader.readings.lock().last_before(u64::MAX);
+            now = now.min(read_at.unwrap_or(0) + READING_INTERVAL_MS);
         }
         self.alignment.convert(now)
     }
 
+    /// This member's readings after a time, both with the stamps of the manifest.
+    pub(super) fn readings_after(&self, time: Stamp) -> Vec<Reading> {
+        let convert = |reading: &Reading| Reading {
+            time: self.alignment.convert(reading.time),
+            ..*reading
+        };
+        let readings = self.uploader.readings.lock();
+        let later = readings.after(self.alignment.to_local(time));
+        later.map(convert).collect()
+    }
+
+    /// The stamp of the last reading before the cut with this number.
+    pub(super) fn last_reading_before(&self, cut: u64) -> Option<Stamp> {
+        let time = self.uploader.readings.lock().last_before(cut)?;
+        Some(self.alignment.convert(time))
+    }
+
+    /// The log index up to which the last part of a chain has its tenant's changes.
+    pub(super) fn index_of(&self, last: &Part) -> u64 {
+        let (time, index) = self.inherited_round;
+        if (last.time..=last.until).contains(&time) {
+            last.index.max(index)
+        } else {
+            last.index
+        }
+    }
+
+    /// Lets the journal release a tenant's changes when the next object is written.
+    pub(super) fn cover(&self, covered: Covered) {
+        self.sections.lock().covered.push(covered);
+    }
+
     /// Whether a snapshot or a repair has replaced rows, with compactions that were not reported.
     pub(super) fn is_outdated(&self) -> bool {
-        self.uploader.tenants.installed_at() != self.installed_at
+        self.uploader.tenants.installations() != self.installations
     }
 
     /// Records up to which time a written manifest has the changes of all tenants. The reported age
@@ -90,7 +138,13 @@ impl LeaderContext {
     }
 
     /// Adds an increment of this size to the next object, and to the tenant's newest chain.
-    pub(super) fn append_section(&self, uid: &str, section: Section, bytes: u64) {
+    pub(super) fn append_section(
+        &self,
+        uid: &str,
+        section: Section,
+        bytes: u64,
+        gaps: Vec<Period>,
+    ) {
         let (encoded, mut manifest) = (section.encode_to_vec(), self.manifest.lock());
         let number = manifest.number;
         let Some(chain) = manifest.newest_chain(uid) else {
@@ -101,8 +155,10 @@ impl LeaderContext {
         }
         (chain.stream_end, chain.increments) = (number + 1, chain.increments + 1);
         chain.bytes = chain.bytes.saturating_add(bytes);
+        chain.add_gaps(gaps);
         chain.last = Part {
             object: None,
+            skipped: Vec::new(),
             ..section.part
         };
         let mut sections = self.sections.lock();

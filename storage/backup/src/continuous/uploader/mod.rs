@@ -4,30 +4,33 @@
 //! revision. A new leader reads the manifest to find out where to continue.
 
 mod capture;
-mod compaction;
 mod leader;
 mod leader_context;
+mod marks;
+mod readings;
+mod records;
 mod spool;
 mod takeover;
 mod tenant;
 mod verification;
 
-use crate::continuous::clock::{ArchiveClock, READING_INTERVAL_MS, Stamp};
+use crate::continuous::clock::{ArchiveClock, Stamp};
 use crate::continuous::manifest::timeline_name;
 use crate::continuous::renewal::CHAIN_AGE_MAX_INTERVALS;
 use crate::continuous::{Archive, ArchiveError, Retention};
 use crate::file::encryption::KeySet;
 use futures::future::BoxFuture;
 use holdfast_runtime::diagnostics::LogLimiter;
-use holdfast_state::{Tenant, Tenants, Timeline};
+use holdfast_state::{Tenants, Timeline};
 use holdfast_storage::TenantId;
 pub(crate) use leader::Leader;
 use parking_lot::Mutex;
+use readings::Readings;
 use spool::Spool;
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -45,8 +48,6 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member tries to upload the last changes when it stops leading.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Revisions are read this long before each second, so that a mark has no later writes.
-const READING_LEAD_MS: u64 = 20;
 /// How often a follower reads the stream, if a key service wraps the keys.
 const KEY_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum time between two log lines about failures.
@@ -62,6 +63,8 @@ pub trait Member: Send + Sync {
     fn begin_timeline(&self, term: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>>;
     /// The term of an entry of the log. If the log was cut after it, the term of the cut.
     fn term_at(&self, index: u64) -> Option<u64>;
+    /// The index of the last entry of the log, committed or not.
+    fn last_index(&self) -> u64;
     /// Milliseconds since the epoch.
     fn time_ms(&self) -> u64;
     /// Milliseconds since any fixed moment, by a clock that cannot be set.
@@ -132,8 +135,9 @@ pub struct Uploader {
     /// Random. With a term, it identifies a leader.
     process_id: u64,
     clock: Mutex<ArchiveClock>,
-    /// For each tenant, the rows that compactions have dropped before their upload.
-    spools: Mutex<HashMap<TenantId, Weak<Mutex<Spool>>>>,
+    readings: Mutex<Readings>,
+    /// For each tenant, the rows that the store has dropped before their upload.
+    spools: Mutex<HashMap<TenantId, Arc<Mutex<Spool>>>>,
     /// The disk space that all spools share.
     spool_units: Arc<Semaphore>,
     uploads: Semaphore,
@@ -162,6 +166,9 @@ impl Uploader {
         member: Box<dyn Member>,
         options: UploaderOptions,
     ) -> Arc<Uploader> {
+        // What the journal of an earlier uploader has is of no use without its readings.
+        let index = tenants.store().staged_position().index;
+        tenants.journal().forget(None, index);
         Arc::new(Uploader {
             archive,
             tenants,
@@ -169,6 +176,7 @@ impl Uploader {
             options,
             process_id: rand::random(),
             clock: Mutex::default(),
+            readings: Mutex::default(),
             spools: Mutex::default(),
             spool_units: Arc::new(Semaphore::new(spool::UNITS_MAX)),
             uploads: Semaphore::new(UPLOADS_MAX),
@@ -206,47 +214,7 @@ impl Uploader {
     }
 
     async fn confirm_quorum(&self) -> Result<(), ArchiveError> {
-        let confirmed = timeout(ROUND_TIMEOUT, self.member.linearize()).await;
-        confirmed
-            .unwrap_or_else(|_| Err("no quorum answers".to_owned()))
-            .map_err(ArchiveError::Cluster)
-    }
-
-    /// Records the revisions of each second, and reports the age of the backup, until the member
-    /// stops. Needs a thread of its own with normal priority: a second that it misses cannot be
-    /// restored.
-    pub async fn record_marks(&self) {
-        while !self.is_stopping.load(Relaxed) {
-            self.mark().await;
-            self.member.report(self.health());
-            let elapsed = (self.member.time_ms() + READING_LEAD_MS) % READING_INTERVAL_MS;
-            sleep(Duration::from_millis(READING_INTERVAL_MS - elapsed)).await;
-        }
-    }
-
-    /// Records the present revision of each tenant, unless the linearizable read takes too long. A
-    /// tenant in an import counts as empty, as in its backups.
-    pub(crate) async fn mark(&self) {
-        let (started_at, limit) = (self.tick(), Duration::from_millis(READING_INTERVAL_MS));
-        if let Ok(Ok(())) = timeout(limit, self.member.linearize()).await {
-            let read = |tenant: &Arc<Tenant>| {
-                (
-                    tenant.id,
-                    if tenant.serving.transfers().import.is_some() {
-                        1
-                    } else {
-                        tenant.revision()
-                    },
-                )
-            };
-            // Other members may serve later revisions of a tenant that is in quarantine here.
-            let mut tenants = self.tenants.all();
-            tenants.retain(|tenant| !tenant.quarantine.is_active());
-            let (revisions, now) = (tenants.iter().map(read).collect(), self.tick());
-            if now - started_at <= READING_INTERVAL_MS {
-                self.clock.lock().mark(now, revisions);
-            }
-        }
+        self.confirm_quorum_within(ROUND_TIMEOUT).await
     }
 
     pub(crate) fn health(&self) -> Option<BackupHealth> {

@@ -1,87 +1,212 @@
-//! Holds the rows that a compaction would remove before they are uploaded.
+//! Holds the rows that a compaction or an erasure removes before they are uploaded.
 //!
-//! The uploader reads rows from the store, and a compaction does not wait for it. So rows that are
-//! not uploaded yet are first copied to the tenant's *spool*, a temporary file that becomes the
-//! start of its next increment. If they do not fit, the tenant needs a full backup.
+//! The uploader reads rows from the store, and nothing waits for it. So each member first copies
+//! the rows that the journal has not released to the tenant's *spool*, a list of temporary files.
+//! If they do not fit, the tenant needs a full backup.
 
+use super::Uploader;
 use crate::continuous::ArchiveError;
-use crate::continuous::file::{PartItem, PartWriter};
+use crate::continuous::file::{Download, PartItem, PartWriter};
 use holdfast_runtime::threads::CpuYielder;
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::{Revision, TenantId};
+use holdfast_storage::{Revision, Row, TenantId};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Disk space is reserved in these units, so that they also limit the open files.
-pub(super) const UNIT_BYTES: u64 = 4 << 20;
-/// The units that all tenants share: 1 GiB. A tenant has at most two files.
+/// A file is closed at this size, and takes one unit of the disk space.
+const UNIT_BYTES: u64 = 4 << 20;
+/// The units that all tenants share: 1 GiB.
 pub(super) const UNITS_MAX: usize = 256;
-/// A file may take another unit while `4 × held < free`. For example, the first large file stops at
+/// A spool may take another unit while `4 × held < free`. For example, the first large one stops at
 /// 52 of the 256 units, and the second at 41. So each leaves most of the free units to later ones.
 const FREE_PER_HELD_UNIT: usize = 4;
 
-/// Adds a unit to those of a file, if the threshold permits it.
-pub(super) fn reserve(free: &Arc<Semaphore>, held: &mut Vec<OwnedSemaphorePermit>) -> bool {
-    held.len() * FREE_PER_HELD_UNIT < free.available_permits()
-        && free
-            .clone()
-            .try_acquire_owned()
-            .map(|unit| held.push(unit))
-            .is_ok()
+/// Another unit for a spool that holds some, if the threshold permits it.
+fn reserve(free: &Arc<Semaphore>, held: usize) -> Option<OwnedSemaphorePermit> {
+    let unit = free.clone().try_acquire_owned().ok()?;
+    (held * FREE_PER_HELD_UNIT <= free.available_permits()).then_some(unit)
 }
 
-/// The beginning of a tenant's next increment.
+/// A closed file.
+struct Segment {
+    rows: Download,
+    last_revision: i64,
+    _unit: OwnedSemaphorePermit,
+}
+
+/// The file to which rows are added.
+struct OpenSegment {
+    writer: PartWriter,
+    last_revision: i64,
+    unit: OwnedSemaphorePermit,
+}
+
+/// The saved rows of one tenant, in the order of their revisions.
 #[derive(Default)]
 pub(super) struct Spool {
-    /// The revision through which rows are in files, uploaded or not. `None` without a chain.
-    pub(super) through: Option<i64>,
-    /// The store has all rows after this revision.
-    pub(super) dropped_through: i64,
-    pub(super) writer: Option<PartWriter>,
-    pub(super) units: Vec<OwnedSemaphorePermit>,
+    closed: VecDeque<Arc<Segment>>,
+    open: Option<OpenSegment>,
+    /// The files have all rows after this revision up to `through`, and the store has the rest.
+    complete_after: i64,
+    through: i64,
+}
+
+/// The contents of a spool at one moment.
+pub(super) struct SavedRows {
+    segments: Vec<Arc<Segment>>,
+    pub(super) complete_after: i64,
+    through: i64,
 }
 
 impl Spool {
-    /// The revision after which the store has the remaining rows. `None` if some are lost.
-    pub(super) fn continues_after(&self) -> Option<i64> {
-        self.through
-            .filter(|through| *through >= self.dropped_through)
+    /// The present contents. The store's view must be taken under the same lock.
+    pub(super) fn saved(&mut self) -> SavedRows {
+        if self.close().is_err() {
+            self.release(self.through);
+        }
+        SavedRows {
+            segments: self.closed.iter().cloned().collect(),
+            complete_after: self.complete_after,
+            through: self.through,
+        }
     }
 
-    /// Begins the increment after a revision, and returns the previous contents.
-    pub(super) fn restart(&mut self, through: Option<i64>) -> Spool {
-        let new = Spool {
-            through,
-            dropped_through: self.dropped_through,
-            ..Spool::default()
-        };
-        std::mem::replace(self, new)
+    fn close(&mut self) -> std::io::Result<()> {
+        if let Some(open) = self.open.take() {
+            let bytes = open.writer.bytes;
+            self.closed.push_back(Arc::new(Segment {
+                rows: Download(Arc::new(open.writer.finish()?), 0..bytes),
+                last_revision: open.last_revision,
+                _unit: open.unit,
+            }));
+        }
+        Ok(())
+    }
+
+    /// Gives up the rows up to a revision.
+    fn release(&mut self, revision: i64) {
+        self.closed.retain(|it| it.last_revision > revision);
+        self.open.take_if(|it| it.last_revision <= revision);
+        self.complete_after = self.complete_after.max(revision);
+        self.through = self.through.max(revision);
     }
 }
 
-/// Calls `each` for the rows in `(after, through]` while it returns `true`. Returns whether all
-/// were accepted, and every revision had a row. A gap means that the history was compacted,
-/// imported or replaced, which an increment cannot express.
-pub(super) fn copy_rows(
+impl SavedRows {
+    /// Calls `each` for a tenant's rows in `(after, through]`, from the files and then the store.
+    pub(super) fn read(
+        &self,
+        (view, tenant): (&StoreView, TenantId),
+        (after, through): (i64, i64),
+        mut each: impl FnMut(Row) -> std::io::Result<()>,
+    ) -> Result<(), ArchiveError> {
+        for segment in &self.segments {
+            segment.rows.items(|item| {
+                let is_wanted = |row: &Row| (after + 1..=through).contains(&row.revision.main);
+                item.into_row().filter(is_wanted).map_or(Ok(()), &mut each)
+            })?;
+        }
+        scan_rows(view, tenant, (after.max(self.through), through), |row| {
+            Ok(each(row).map(|()| true)?)
+        })
+        .map(drop)
+    }
+}
+
+/// Calls `each` for the rows in `(after, through]` while it returns `true`. Returns whether it did
+/// for all.
+pub(super) fn scan_rows(
     view: &StoreView,
     tenant: TenantId,
     (after, through): (i64, i64),
-    mut each: impl FnMut(&PartItem) -> std::io::Result<bool>,
+    mut each: impl FnMut(Row) -> Result<bool, ArchiveError>,
 ) -> Result<bool, ArchiveError> {
-    let (mut last, mut is_contiguous, mut yielder) = (after, true, CpuYielder::default());
-    if after >= through {
-        return Ok(after == through);
-    }
-    for row in view.scan(tenant, Revision::first(after + 1), through) {
-        let row = row?;
-        is_contiguous &= row.revision.main <= last + 1;
-        last = row.revision.main;
-        if !each(&PartItem::of_row(row))? {
-            return Ok(false);
+    let mut yielder = CpuYielder::default();
+    if after < through {
+        for row in view.scan(tenant, Revision::first(after + 1), through) {
+            if !each(row?)? {
+                return Ok(false);
+            }
+            yielder.tick();
         }
-        yielder.tick();
     }
-    Ok(is_contiguous && last == through)
+    Ok(true)
+}
+
+impl Uploader {
+    /// Must be called before the store drops rows of a compaction.
+    pub fn before_drop(&self, tenant: TenantId, rows: &[Revision]) {
+        if let Some(newest) = rows.iter().map(|row| row.main).max() {
+            self.save_through(tenant, newest);
+        }
+    }
+
+    /// Must be called before the store drops a removed tenant.
+    pub fn before_erasure(&self, tenant: TenantId) {
+        let revision = self.tenants.journal().trail(tenant).latest().revision;
+        self.save_through(tenant, revision);
+    }
+
+    pub(super) fn spool(&self, tenant: TenantId) -> Arc<Mutex<Spool>> {
+        self.spools.lock().entry(tenant).or_default().clone()
+    }
+
+    /// Deletes the files whose rows the journal has released.
+    pub(super) fn release_spools(&self) {
+        self.spools.lock().retain(|id, spool| {
+            let Some(released) = self.tenants.journal().released_revision(*id) else {
+                return Arc::strong_count(spool) > 1;
+            };
+            // A spool that is being written is released the next time.
+            if let Some(mut spool) = spool.try_lock() {
+                let through = spool.through;
+                spool.release(released.min(through));
+            }
+            true
+        });
+    }
+
+    fn save_through(&self, tenant: TenantId, newest: i64) {
+        let spool = self.spool(tenant);
+        let mut spool = spool.lock();
+        let released = self.tenants.journal().trail(tenant).released_revision;
+        spool.release(released.min(newest));
+        let saved = self.save(tenant, newest, &mut spool);
+        spool.through = spool.through.max(newest);
+        if !saved.is_ok_and(|is_complete| is_complete) {
+            tracing::debug!(%tenant, "no room for the rows that the backup lacks");
+            let through = spool.through;
+            spool.release(through);
+        }
+    }
+
+    /// Appends the rows up to a revision. Returns `false` if they do not fit.
+    fn save(&self, tenant: TenantId, newest: i64, spool: &mut Spool) -> Result<bool, ArchiveError> {
+        let view = self.tenants.store().view();
+        scan_rows(&view, tenant, (spool.through, newest), |row| {
+            let open = match &mut spool.open {
+                Some(open) => open,
+                none => {
+                    let Some(unit) = reserve(&self.spool_units, spool.closed.len()) else {
+                        return Ok(false);
+                    };
+                    none.insert(OpenSegment {
+                        writer: PartWriter::create(&self.options.directory)?,
+                        last_revision: 0,
+                        unit,
+                    })
+                }
+            };
+            open.last_revision = row.revision.main;
+            open.writer.add(&PartItem::of_row(row))?;
+            if open.writer.bytes >= UNIT_BYTES {
+                spool.close()?;
+            }
+            Ok(true)
+        })
+    }
 }
 
 #[cfg(test)]
@@ -93,7 +218,9 @@ mod tests {
         let free = Arc::new(Semaphore::new(UNITS_MAX));
         let mut files: [Vec<_>; 9] = Default::default();
         for held in &mut files {
-            while reserve(&free, held) {}
+            while let Some(unit) = reserve(&free, held.len()) {
+                held.push(unit);
+            }
         }
         assert!(files[0].len() > 50 && files[8].len() >= 8);
     }

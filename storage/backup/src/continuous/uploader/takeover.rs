@@ -69,8 +69,16 @@ impl Uploader {
         manifest.interval_ms = self.options.interval.as_millis() as u64;
         manifest.is_claimed = timeline.claims.contains(&writer);
         (manifest.cluster_id, manifest.number) = (self.options.cluster_id, manifest.number + 1);
+        let is_first = manifest.periods.is_empty();
+        if is_first {
+            manifest.began_ms = self.member.time_ms();
+        }
         if timeline.parent != 0 {
             manifest.parent = timeline_name(timeline.parent);
+            if is_first {
+                let last = self.archive.last_objects(&manifest.parent).await?.pop();
+                manifest.forked_at = last.map_or(0, |(number, _)| number);
+            }
             if manifest.ancestors.is_empty() {
                 manifest.ancestors = self.archive.ancestors_of(&manifest.parent).await;
             }

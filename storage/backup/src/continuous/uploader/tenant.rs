@@ -1,8 +1,7 @@
 //! Uploads the next files of one tenant, and adds them to the leader's manifest.
 
-use super::capture::{BackupSource, CapturedPart};
-use super::leader_context::LeaderContext;
-use super::spool::Spool;
+use super::capture::{BackupSource, CapturedPart, Moment};
+use super::leader_context::{Covered, LeaderContext};
 use crate::continuous::clock::Stamp;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::retention::chain_directory;
@@ -11,7 +10,6 @@ use crate::continuous::{ArchiveError, Chain, Part};
 use crate::file::ReadAt;
 use holdfast_state::TenantUid;
 use holdfast_storage::TenantId;
-use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 
@@ -28,8 +26,6 @@ pub(super) struct TenantBackup {
     /// Its key in the manifest.
     pub(super) uid: String,
     pub(super) source: BackupSource,
-    /// An increment whose upload failed, with rows that the store no longer has.
-    pending: Option<CapturedPart>,
     /// Whether its last increment was too large for a section.
     was_large: bool,
     /// The length of the next pause. The two times below are on the monotonic clock.
@@ -44,31 +40,19 @@ impl TenantBackup {
         id: TenantId,
         uid: Option<TenantUid>,
     ) -> TenantBackup {
-        let spool = Arc::new(Mutex::new(Spool::default()));
-        // The lock keeps a compaction from reporting rows between the read of the compacted
-        // revision and the insertion of the spool.
-        let mut spools = shared.uploader.spools.lock();
-        let tenant = shared.uploader.tenants.get(id);
-        spool.lock().dropped_through = tenant.map_or(0, |tenant| tenant.compacted());
-        spools.insert(id, Arc::downgrade(&spool));
-        drop(spools);
-        let backup = TenantBackup {
+        TenantBackup {
             uid: uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
             source: BackupSource {
                 shared,
                 id,
                 uid,
-                spool,
                 records: None,
             },
-            pending: None,
             was_large: false,
             pause_ms: 0,
             retry_at_ms: 0,
             next_full_at_ms: 0,
-        };
-        backup.rewind();
-        backup
+        }
     }
 
     fn newest_chain(&self) -> Option<Chain> {
@@ -80,20 +64,21 @@ impl TenantBackup {
             .cloned()
     }
 
-    /// Whether an increment may follow: the chain is intact, and has the present key and tenant
-    /// number.
+    /// The last part of the newest chain, or one without an id.
+    fn last_part(&self) -> Part {
+        self.newest_chain().unwrap_or_default().last
+    }
+
+    /// Whether an increment may follow: the chain is intact, and has the present tenant number.
     fn can_extend(&self, chain: &Chain) -> bool {
-        let key_id = self.source.shared.uploader.archive.key_id();
         !chain.is_damaged
             && !chain.is_interrupted
             && !chain.is_unproven
-            && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
+            && chain.tenant_id == self.source.id.0
     }
 
-    /// Restarts the spool, so that the next increment follows the last part in the manifest.
-    fn rewind(&self) {
-        let revision = self.newest_chain().map(|chain| chain.last.revision);
-        self.source.spool.lock().restart(revision);
+    fn has_present_key(&self, chain: &Chain) -> bool {
+        chain.key_id == self.source.shared.uploader.archive.key_id()
     }
 
     /// Returns whether the manifest has the tenant's present state. If so, it extends the validity
@@ -114,16 +99,18 @@ impl TenantBackup {
             }
             other => (1, 0, other.is_some()),
         };
-        if records
-            .as_ref()
-            .is_none_or(|known| known.index < tenants.records_changed_at(*id))
-        {
+        let (changed_at, is_present) = {
+            let mut journal = tenants.journal();
+            let trail = journal.trail(*id);
+            (trail.records_cut, trail.latest().is_present)
+        };
+        if !is_present || records.as_ref().is_none_or(|known| known.cut < changed_at) {
             return false;
         }
         let mut manifest = shared.manifest.lock();
         let chain = manifest
             .newest_chain(&self.uid)
-            .filter(|chain| self.can_extend(chain));
+            .filter(|chain| self.can_extend(chain) && self.has_present_key(chain));
         let Some(Chain { last, .. }) = chain else {
             return false;
         };
@@ -144,68 +131,93 @@ impl TenantBackup {
             let tenant = uploader.tenants.get(self.source.id);
             uploader.record_failure(&tenant.map_or("all".into(), |tenant| tenant.name()), &error);
             self.retry_at_ms = uploader.member.monotonic_ms() + self.pause_ms;
-            // Keep the captured file for the retry only if the store may have dropped some of its
-            // rows.
-            let uploaded = self.newest_chain().map_or(0, |chain| chain.last.revision);
-            if self.pending.is_none() || self.source.spool.lock().dropped_through <= uploaded {
-                self.pending = None;
-                self.rewind();
-            }
         }
     }
 
     async fn upload(&mut self, renews: bool) -> Result<(), ArchiveError> {
         let uploader = self.source.shared.uploader.clone();
+        let may_be_full = uploader.member.monotonic_ms() >= self.next_full_at_ms;
+        // While another tenant's full backup takes long, this one's increments must continue.
+        let mut full_permit = match self.newest_chain() {
+            _ if !may_be_full => None,
+            Some(chain) if !self.has_present_key(&chain) => {
+                uploader.full_backups.acquire().await.ok()
+            }
+            _ if renews => uploader.full_backups.try_acquire().ok(),
+            _ => None,
+        };
         let permits = if self.was_large {
             &uploader.large_uploads
         } else {
             &uploader.uploads
         };
         let permit = permits.acquire().await;
-        self.upload_pending().await?;
-        // An increment comes first even for a renewal, so that no revision is missing between the
-        // chains.
-        let mut is_continued = false;
-        if self
-            .newest_chain()
-            .is_some_and(|chain| self.can_extend(&chain))
-        {
-            self.pending = self.capture(false).await?;
-            is_continued = self.pending.is_some();
-            self.upload_pending().await?;
-            if !is_continued {
-                self.source.spool.lock().restart(None);
-            } else if !renews {
-                return Ok(());
-            }
-        }
+        let (mut moment, is_continued) = self.upload_increment().await?;
         drop(permit);
-        // While another tenant's full backup takes long, this one's increments must continue.
-        let _permit = match uploader.full_backups.try_acquire() {
-            _ if uploader.member.monotonic_ms() < self.next_full_at_ms => return Ok(()),
-            Ok(permit) => Ok(permit),
-            Err(_) if is_continued => return Ok(()),
-            Err(_) => uploader.full_backups.acquire().await,
-        };
-        self.upload_full().await?;
-        self.next_full_at_ms = uploader.member.monotonic_ms() + self.pause_ms;
+        if !is_continued && !moment.has_departed() && may_be_full && full_permit.is_none() {
+            drop(moment);
+            full_permit = uploader.full_backups.acquire().await.ok();
+            moment = self
+                .capture(|source, last| source.moment(last).map(Arc::new))
+                .await?;
+        }
+        // A renewal has the state of its increment, so that no second is missing between the chains.
+        let is_full = full_permit.is_some() && !moment.has_departed();
+        if is_full {
+            let moment = moment.clone();
+            let full = self.capture(move |source, last| source.full(last, &moment));
+            let full = full.await?;
+            self.begin_chain(full).await?;
+            self.next_full_at_ms = uploader.member.monotonic_ms() + self.pause_ms;
+        }
+        if is_continued || is_full || moment.has_departed() {
+            self.source.shared.cover(Covered {
+                tenant: self.source.id,
+                cut: moment.cut,
+                revision: self.last_part().revision,
+            });
+        }
         Ok(())
     }
 
-    async fn capture(&mut self, is_full: bool) -> Result<Option<CapturedPart>, ArchiveError> {
+    /// Returns the present moment, and whether the newest chain now leads to it.
+    async fn upload_increment(&mut self) -> Result<(Arc<Moment>, bool), ArchiveError> {
+        let number = self.newest_chain().map(|chain| chain.tenant_id);
+        if number != Some(self.source.id.0)
+            && let Some(creation) = self.capture(BackupSource::creation).await?
+        {
+            self.begin_chain(creation).await?;
+        }
+        let chain = self.newest_chain().filter(|chain| self.can_extend(chain));
+        let can_extend = chain.is_some();
+        let capture = move |source: &BackupSource, last: &Part| {
+            let moment = source.moment(last)?;
+            let increment = can_extend.then(|| source.increment(last, &moment));
+            Ok((increment.transpose()?.flatten(), Arc::new(moment)))
+        };
+        let (increment, moment) = self.capture(capture).await?;
+        let Some((chain, increment)) = chain.zip(increment) else {
+            return Ok((moment, false));
+        };
+        self.append(&chain, increment).await?;
+        Ok((moment, true))
+    }
+
+    /// Runs `work` with the last part, on a thread that may block.
+    async fn capture<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&BackupSource, &Part) -> Result<T, ArchiveError> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
         let member = &self.source.shared.uploader.member;
         let (source, started_at_ms) = (self.source.clone(), member.monotonic_ms());
-        let last = self.newest_chain().unwrap_or_default().last;
-        let captured = tokio::task::spawn_blocking(move || source.capture(&last, is_full)).await;
+        let last = self.last_part();
+        let captured = tokio::task::spawn_blocking(move || work(&source, &last)).await;
         self.pause_ms = ((member.monotonic_ms() - started_at_ms) * PAUSE_FACTOR).min(PAUSE_MAX_MS);
         captured.map_err(io::Error::other)?
     }
 
-    /// Appends the captured increment, if there is one, to the newest chain.
-    async fn upload_pending(&mut self) -> Result<(), ArchiveError> {
-        let (Some(next), Some(chain)) = (&self.pending, self.newest_chain()) else {
-            return Ok(());
-        };
+    /// Appends an increment to the newest chain.
+    async fn append(&mut self, chain: &Chain, next: CapturedPart) -> Result<(), ArchiveError> {
         let shared = &self.source.shared;
         if let Some(file) = &next.file {
             let bytes = file.length()?;
@@ -214,7 +226,7 @@ impl TenantBackup {
                 previous_until: chain.last.until,
                 part: Part {
                     id: rand::random(),
-                    ..next.part.clone()
+                    ..next.part
                 },
                 items: Default::default(),
             };
@@ -232,22 +244,23 @@ impl TenantBackup {
                 file.fill(&mut items, 0)?;
                 section.items = items.into();
             }
-            shared.append_section(&self.uid, section, bytes);
+            shared.append_section(&self.uid, section, bytes, next.gaps);
         } else if let Some(listed) = shared.manifest.lock().newest_chain(&self.uid) {
             listed.last.until = next.part.until;
+            listed.last.index = listed.last.index.max(next.part.index);
         }
-        self.source.records = self.pending.take().map(|uploaded| uploaded.records);
+        self.source.records = Some(next.records);
         Ok(())
     }
 
-    /// Captures and uploads a full backup, which begins a new chain.
-    async fn upload_full(&mut self) -> Result<(), ArchiveError> {
-        let Some(CapturedPart {
+    /// Uploads a full backup, which begins a new chain.
+    async fn begin_chain(&mut self, full: CapturedPart) -> Result<(), ArchiveError> {
+        let CapturedPart {
             file: Some(file),
             part,
             records,
-            ..
-        }) = self.capture(true).await?
+            gaps,
+        } = full
         else {
             return Ok(());
         };
@@ -285,6 +298,9 @@ impl TenantBackup {
                 last,
                 ..Chain::default()
             });
+            if let Some(chain) = history.chains.last_mut() {
+                chain.add_gaps(gaps);
+            }
         }
         self.source.records = Some(records);
         Ok(())

@@ -352,8 +352,7 @@ fn check_contents(
         Validator(CopyPath::Archive).registry(&merge::records(&chain.parts)?)?;
         return Ok(());
     };
-    let last = chain.parts.len() - 1;
-    let state = (last, chain.parts[last].0.revision);
+    let state = &merge::MergedState::of_part(&chain.parts, chain.parts.len() - 1);
     let merge = |file: &mut _| merge::merge(&chain.parts, (origin, tenant), state, file);
     let (_, other_records) = Backup::in_temporary_file(directory, merge)?;
     Transfers::decode(&other_records, tenant)?;

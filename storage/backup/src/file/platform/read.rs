@@ -203,7 +203,7 @@ impl Platform<'_> {
             let stored = stream.records(id)?;
             let (records, _) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;
             let (backup, _) = Backup::in_temporary_file(directory, |file| {
-                write_database(records, self.origin, FileWriter::new(file), |add| {
+                write_database(records, (self.origin, None), FileWriter::new(file), |add| {
                     stream.rows(id, &mut |row| Ok(add(row)?))
                 })
             })?;
