@@ -52,7 +52,8 @@ pub(crate) struct ArchiveArgs {
     /// The members' --backup-url: file:///path, or s3://, az:// or gs:// with bucket/prefix.
     #[arg(long, value_name = "URL")]
     pub(crate) backup_url: Option<String>,
-    /// The id of a timeline from `backup list`; default: the newest, if it continues all others.
+    /// The id of a timeline from `backup list`; default: that of the running cluster, or else the
+    /// newest, if it continues all others.
     #[arg(long, value_name = "ID")]
     pub(crate) timeline: Option<String>,
     /// The members' --backup-key-file.
@@ -102,7 +103,8 @@ pub(crate) struct RestoreTenantArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) source: SourceArgs,
-    /// The tenant in the backup, by name or UID; default: the same one, or the only one of a file.
+    /// The tenant in the backup, by name or UID; default: the same one. A new tenant takes the only
+    /// one of a file.
     #[arg(long, value_name = "NAME")]
     pub(crate) tenant: Option<String>,
     /// In the same atomic step, replace all issuers, and all users and roles but root.
@@ -123,6 +125,9 @@ pub(crate) struct RestoreClusterArgs {
     /// revisions follow from it. Several members with profile strict need it.
     #[arg(long, value_name = "TIME")]
     pub(crate) restore_time: Option<String>,
+    /// Restore a snapshot file without the later revocations from the archive in the settings.
+    #[arg(long, requires = "file")]
+    pub(crate) without_revocations: bool,
     #[command(flatten)]
     pub(crate) dry_run: DryRun,
     #[command(flatten)]
@@ -180,6 +185,9 @@ pub(crate) struct RestoreSiteArgs {
     /// The name of a single --tenant on the target.
     #[arg(long, value_name = "NAME", requires = "tenant")]
     pub(crate) new_name: Option<String>,
+    /// Restore a snapshot file without the later revocations from the archive in the settings.
+    #[arg(long, requires = "file")]
+    pub(crate) without_revocations: bool,
     #[command(flatten)]
     pub(crate) dry_run: DryRun,
 }

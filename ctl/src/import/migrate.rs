@@ -155,7 +155,12 @@ impl<'a> Migration<'a> {
         state.save()?;
         users::prune(&self.target, &source, &state.imported).await?;
         users::copy(&self.target, &source, &state.imported).await?;
-        users::copy_revocations(&self.target, &source).await?;
+        if users::copy_revocations(&self.target, &source).await? > 0 {
+            let error = holdfast_auth::AuthError::TooManyRevocations;
+            return Err(failed(format!(
+                "cannot copy the source's revocations: {error}"
+            )));
+        }
         users::copy_issuers(&self.target, &source).await?;
         if !source.issuers.is_empty() {
             print_line(

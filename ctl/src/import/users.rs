@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use holdfast_auth::AuthError;
 use holdfast_backup::file::{User, Users};
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
@@ -217,10 +218,12 @@ pub(super) async fn copy(
 }
 
 /// Adds the revocations of the source to those of the target.
+/// Returns how many were in the parts that a full list has refused.
 pub(crate) async fn copy_revocations(
     target: &ImportClient<'_>,
     source: &Users,
-) -> Result<(), Failure> {
+) -> Result<usize, Failure> {
+    let mut left_out = 0;
     for targets in source
         .revocations
         .chunks(REVOCATIONS_PER_PART)
@@ -231,11 +234,22 @@ pub(crate) async fn copy_revocations(
             allow_unknown: true,
             ..Default::default()
         };
-        let sent = target.call(|link| async move { link.access().revoke(request.clone()).await });
-        sent.await
-            .map_err(|error| failed(format!("cannot copy the source's revocations: {error}\nRepeat the command when that is solved. A restore can omit them with --without-revocations")))?;
+        let sent =
+            target.try_call(|link| async move { link.access().revoke(request.clone()).await });
+        match sent.await? {
+            Ok(_) => {}
+            Err(status) if status.message() == AuthError::TooManyRevocations.to_string() => {
+                left_out += request.targets.len();
+            }
+            Err(status) => {
+                let error = target.refused(&status);
+                return Err(failed(format!(
+                    "cannot copy the source's revocations: {error}\nRepeat the command when that is solved. A restore can omit them with --without-revocations"
+                )));
+            }
+        }
     }
-    Ok(())
+    Ok(left_out)
 }
 
 /// Gives the target the issuers of the source. They replace those of the same names.

@@ -1,86 +1,103 @@
-//! Reads one timeline of an archive.
-//!
-//! Keys, leases and users are those of the chosen second. CAs, revocations and mode are those at
-//! the end of the timeline, because an earlier state is often chosen after credentials have leaked.
+//! Reads one state of an archive.
 
-use std::{collections::HashMap, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
-use holdfast_auth::AuthChange;
+use holdfast_auth::AuthState;
 use holdfast_backup::{
     continuous::{
-        Archive, ArchiveError, Downloaded, LastReadable, Recovered, Recovery, Target, time_text,
-        unix_ms,
+        Archive, ArchiveError, Downloaded, Recovered, Recovery, RestoredAccess, Target, Wanted,
+        time_text,
     },
     file::ProgressBar,
 };
-use holdfast_state::{MovePhase, Registry, TenantRecord, TenantUid};
+use holdfast_state::{Registry, TenantRecord, TenantUid};
 use holdfast_storage::TenantId;
 
 use super::{
     Error,
     found::{Found, Selection, Tenant, Timeline},
-    in_parallel, runtime, summary,
+    in_parallel, later, runtime, summary,
 };
 
-/// Downloads and verifies the selected tenants, as of `target`.
+/// Downloads and verifies the selected tenants.
 pub(super) fn read(
     archive: Archive,
-    (timeline, target): (Option<&str>, Target),
+    wanted: &Wanted,
     selection: &Selection,
     directory: &Path,
 ) -> Result<Found, Error> {
-    let runtime = runtime()?;
-    let recovery = runtime.block_on(Recovery::open(archive, timeline, directory.to_owned()))?;
-    let (id, manifest) = (&recovery.timeline, &recovery.manifest);
-    let mut found = Found {
-        heading: format!("Timeline {id} until {}\n", time_text(manifest.time())),
-        timeline: Some(Timeline {
-            id: id.clone(),
-            end_ms: unix_ms(manifest.time()),
-            interval_ms: manifest.interval_ms,
-            is_newest_state: recovery.is_newest && target == Target::Newest,
-        }),
-        ..Found::default()
-    };
+    let (runtime, target) = (runtime()?, wanted.target);
+    let recovery = runtime.block_on(Recovery::open(archive, wanted, directory.to_owned()))?;
+    let mut found = describe_timeline(&recovery, target);
     let mut records = runtime.block_on(select(&recovery, target, selection, &mut found))?;
     if matches!(target, Target::Revision(_)) && records.len() + found.failures.len() != 1 {
         return Err("a revision as --at needs a single --tenant".into());
     }
     records.sort_by_key(|(id, _)| *id);
     let uids = Vec::from_iter(records.iter().map(|(_, record)| record.uid));
+    if selection.needs_platform_revocations && !uids.contains(&TenantUid::default()) {
+        found.excluded_default = Some(RestoredAccess::new(TenantUid::default(), AuthState::new()));
+    }
+    let has_later =
+        target != Target::Newest || !recovery.later.is_empty() || !recovery.parallel.is_empty();
     let progress = recovery.archive.downloaded.clone();
     progress.begin(recovery.download_bytes(&uids, target));
     let _bar = ProgressBar::show("downloading", progress);
-    let mut results = Vec::new();
     for batch in recovery.batches(&uids, target) {
         let downloaded = runtime.block_on(recovery.download(&batch, target))?;
-        results.extend(in_parallel(
-            records.drain(..batch.len()).collect(),
-            |(id, record)| {
-                let name = record.name.clone();
-                let tenant =
-                    runtime.block_on(read_tenant(&recovery, (&downloaded, target), id, record));
-                tenant.map_err(|error| (name, error.to_string()))
-            },
-        ));
-    }
-    for result in results {
-        match result {
-            Ok(tenant) => found.tenants.push(tenant),
-            Err(failure) => found.failures.push(failure),
+        let results = in_parallel(records.drain(..batch.len()).collect(), |(id, record)| {
+            let name = record.name.clone();
+            read_tenant(&recovery, &downloaded, id, record).map_err(|it| (name, it.to_string()))
+        });
+        let first = found.tenants.len();
+        for result in results {
+            match result {
+                Ok(tenant) => found.tenants.push(tenant),
+                Err(failure) => found.failures.push(failure),
+            }
+        }
+        if has_later {
+            let tenants = &mut found.tenants[first..];
+            runtime.block_on(later::apply_revocations(
+                &recovery,
+                tenants,
+                Some(&downloaded),
+            ))?;
         }
     }
-    if let (Target::Second(second), Some(_)) = (target, &found.registry) {
-        let last = runtime.block_on(recovery.last_records(second.saturating_mul(1_000)))?;
-        for tenant in found
-            .tenants
-            .iter_mut()
-            .filter(|it| it.id != TenantId::DEFAULT)
-        {
-            take_last_settings(tenant, &recovery, &last);
+    runtime.block_on(later::apply_platform_revocations(&recovery, &mut found))?;
+    if found.registry.is_some() {
+        let tenants = &mut found.tenants;
+        if let Target::Second(second) = target {
+            let time_ms = second.saturating_mul(1_000);
+            runtime.block_on(later::take_last_settings(&recovery, tenants, time_ms))?;
         }
+        runtime.block_on(later::compare_settings(
+            &recovery,
+            recovery.later.iter(),
+            tenants,
+        ))?;
     }
     Ok(found)
+}
+
+fn describe_timeline(recovery: &Recovery, target: Target) -> Found {
+    let (id, head) = (&recovery.head, recovery.head_manifest());
+    let mut heading = format!("Timeline {id} until {}\n", time_text(head.time()));
+    if recovery.timeline != *id {
+        heading += &format!("The state is from its ancestor {}.\n", recovery.timeline);
+    }
+    Found {
+        heading,
+        timeline: Some(Timeline {
+            id: id.clone(),
+            end_ms: head.end_ms(),
+            interval_ms: head.interval_ms,
+            is_newest_state: recovery.is_newest && target == Target::Newest,
+        }),
+        continued_timeline: Some(id.clone()),
+        ..Found::default()
+    }
 }
 
 /// The selected tenants with their records. Adds the registry and the missing tenants to `found`.
@@ -183,7 +200,7 @@ fn find(recovery: &Recovery, registry: Option<&Registry>, name: &str) -> Result<
         .map(|(_, record)| record.uid);
     match (earlier, recovery.find(name)) {
         (Some(earlier), Ok(last)) if earlier != last => Err(format!(
-            "the tenant {name:?} was {earlier} in the last upload before --at, but is {last} at the end of the timeline. Give one of these UIDs instead of the name"
+            "the tenant {name:?} was {earlier} at that time, but is {last} at the end of the timeline. Give one of these UIDs instead of the name"
         )
         .into()),
         (Some(uid), _) => Ok(uid),
@@ -191,50 +208,24 @@ fn find(recovery: &Recovery, registry: Option<&Registry>, name: &str) -> Result<
     }
 }
 
-async fn read_tenant(
+fn read_tenant(
     recovery: &Recovery,
-    (downloaded, target): (&Downloaded, Target),
+    downloaded: &Downloaded,
     id: TenantId,
     record: TenantRecord,
 ) -> Result<Tenant, ArchiveError> {
     let recovered = recovery.recover(record.uid, downloaded)?;
-    let (time_text, since_ms) = (describe_time(&recovered), recovered.records_time_ms);
-    let mut tenant = Tenant {
-        time_text,
-        time_ms: recovered.time_ms.unwrap_or(since_ms),
+    let contents = recovered.backup.contents.clone();
+    Ok(Tenant {
+        time_text: describe_time(&recovered),
+        time_ms: recovered.time_ms.unwrap_or(recovered.records_time_ms),
+        archived: Some((recovered.number, recovered.records_time_ms)),
         other_records: recovered.other_records,
         serving: recovered.serving,
         lacks_keys: recovered.is_importing,
-        ..Tenant::new(id, record, recovered.backup.contents.clone())
-    };
-    tenant.file = Some(Arc::new(recovered.backup));
-    if target != Target::Newest {
-        let last = recovery
-            .last_revocations(tenant.record.uid, since_ms, downloaded)
-            .await?;
-        let auth = &mut tenant.contents.records.auth;
-        let add = |revocation| {
-            auth.apply(&AuthChange::Revoke([revocation].into()))
-                .is_err()
-        };
-        let refused = last
-            .value
-            .into_iter()
-            .map(add)
-            .filter(|is_refused| *is_refused)
-            .count();
-        if !last.is_at_end {
-            tenant
-                .doubts
-                .push("its revocations at the end of the timeline cannot be read".to_owned());
-        }
-        if refused > 0 {
-            tenant.doubts.push(format!(
-                "{refused} later revocations do not fit into its list"
-            ));
-        }
-    }
-    Ok(tenant)
+        file: Some(Arc::new(recovered.backup)),
+        ..Tenant::new(id, record, contents)
+    })
 }
 
 fn describe_time(recovered: &Recovered) -> String {
@@ -254,30 +245,4 @@ fn describe_time(recovered: &Recovered) -> String {
         text += "; it was in quarantine then, and later changes have no backup";
     }
     text
-}
-
-/// Gives a tenant of an earlier second its last readable CAs and mode.
-fn take_last_settings(
-    tenant: &mut Tenant,
-    recovery: &Recovery,
-    all: &LastReadable<HashMap<TenantUid, TenantRecord>>,
-) {
-    let record = &mut tenant.record;
-    let last = all.value.get(&record.uid);
-    if let Some(last) = last {
-        record.client_cas.clone_from(&last.client_cas);
-        (record.accepts_platform_ca, record.generation) =
-            (last.accepts_platform_ca, last.generation);
-        record.mode = last.mode;
-    }
-    let is_moving = |it: &TenantRecord| it.move_phase().is_some_and(MovePhase::is_sending);
-    let doubt = match last {
-        _ if !all.is_at_end => "the list of tenants at the end of the timeline cannot be read",
-        Some(last) if last.is_elsewhere() || is_moving(last) => {
-            "it was moved to another cluster later, which may serve it"
-        }
-        Some(last) if !last.is_deleted() && !recovery.is_removed(record.uid) => return,
-        _ => "it is deleted at the end of the timeline",
-    };
-    tenant.doubts.push(doubt.to_owned());
 }

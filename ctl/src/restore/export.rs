@@ -7,8 +7,9 @@ use std::{
     path::Path,
 };
 
-use holdfast_backup::file::{Backup, append_hash, with_progress, write_rows};
+use holdfast_backup::file::{Backup, TenantLabel, append_hash, with_progress, write_labelled_rows};
 use holdfast_runtime::files::sync_parent;
+use holdfast_storage::TenantId;
 
 use super::{
     downloads,
@@ -57,10 +58,16 @@ fn write(tenant: Tenant, rows: &Backup, path: &Path) -> io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
+    // The only tenant of a file has the record of `default`, whichever it is.
+    let has_record = tenant.archived.is_some() || tenant.id != TenantId::DEFAULT;
+    let label = tenant.contents.tenant.or(has_record.then_some(TenantLabel {
+        uid: tenant.record.uid,
+        name: tenant.record.name,
+    }));
     with_progress("writing", |progress| {
-        write_rows(
+        write_labelled_rows(
             tenant.contents.records,
-            tenant.contents.origin,
+            (tenant.contents.origin, label),
             &file,
             |add| {
                 let read = rows.read_rows(progress, |row| Ok::<_, super::Error>(add(row)?));

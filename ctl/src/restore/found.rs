@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_backup::continuous::RestoredAccess;
 use holdfast_backup::file::{Backup, Contents};
 use holdfast_state::{Registry, ServingState, TenantMode, TenantRecord, issuers_without_uid};
 use holdfast_storage::{TenantId, level::LevelError};
@@ -23,6 +24,8 @@ pub(super) struct Selection {
     pub(super) needs_settings: bool,
     /// Whether a snapshot without a list of tenants stands for the one in `only`.
     pub(super) accepts_unnamed: bool,
+    /// Whether the revocations of `default` are needed even if it is not selected.
+    pub(super) needs_platform_revocations: bool,
 }
 
 /// What a source has of the selected tenants.
@@ -40,6 +43,10 @@ pub(super) struct Found {
     pub(super) snapshot: Option<Arc<Backup>>,
     /// The timeline, if the source is an archive.
     pub(super) timeline: Option<Timeline>,
+    /// The timeline whose history a restored cluster continues.
+    pub(super) continued_timeline: Option<String>,
+    /// The access to `default`, if only its revocations are needed.
+    pub(super) excluded_default: Option<RestoredAccess>,
 }
 
 /// The timeline that was read.
@@ -68,6 +75,8 @@ pub(super) struct Tenant {
     pub(super) lacks_keys: bool,
     /// When it had these keys, in milliseconds since 1970. Of a snapshot, the time of the file.
     pub(super) time_ms: u64,
+    /// If it comes from an archive: its number there, and the time of its records.
+    pub(super) archived: Option<(TenantId, u64)>,
     /// The time of its state, as the continuation of a sentence.
     pub(super) time_text: String,
     /// Why it may accept withdrawn credentials, or may serve elsewhere.
@@ -134,6 +143,7 @@ impl Tenant {
             serving: ServingState::Active,
             lacks_keys: false,
             time_ms: 0,
+            archived: None,
             time_text: String::new(),
             doubts: Vec::new(),
             is_suspended: false,

@@ -2,7 +2,7 @@
 
 use super::{Error, failure, print, source::open_archive};
 use crate::{Failure, cli::ArchiveArgs};
-use holdfast_backup::continuous::{Archive, ArchiveError, Manifest, time_text};
+use holdfast_backup::continuous::{Archive, ArchiveError, History, Manifest, time_text};
 use serde_json::{Value, json};
 
 pub(crate) async fn list(
@@ -46,17 +46,29 @@ async fn describe(
             manifest.parent.escape_debug().to_string(),
             time_text(manifest.time()),
         );
-        let origin = if parent.is_empty() {
-            ""
-        } else {
-            ", from timeline "
+        let mut all_timelines = timelines.iter();
+        let is_parallel =
+            all_timelines.any(|(id, it)| *id == parent && manifest.is_parallel_to(it));
+        let origin = match (parent.is_empty(), is_parallel) {
+            (true, _) => "",
+            (false, true) => ", parallel to timeline ",
+            (false, false) => ", from timeline ",
         };
+        let gaps = gaps(manifest, tenant);
         if !chains.is_empty() {
             text += &format!(
                 "timeline {id} of cluster {cluster} until {time}{origin}{parent}\n{}",
                 table(&chains)
             );
-            all.push(json!({"id": id, "parent": parent, "cluster_id": cluster, "time": time, "chains": chains}));
+            text.extend(gaps.iter().map(|gap| {
+                let [tenant, first, last] = ["tenant", "first_time", "last_time"]
+                    .map(|name| gap[name].as_str().unwrap_or_default().escape_debug());
+                format!("gap: {tenant} has no state from {first} to {last}\n")
+            }));
+            all.push(json!({
+                "id": id, "parent": parent, "is_parallel": is_parallel, "cluster_id": cluster,
+                "time": time, "chains": chains, "gaps": gaps,
+            }));
         }
     }
     let old = archive.old_backups_until().await?.map(|until| {
@@ -79,14 +91,34 @@ async fn describe(
     }
 }
 
-/// Describes the chains of all tenants, or of the one with this name or UID. A *chain* is a full
-/// backup and the changes that follow it without a gap.
-fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
+/// All tenants with their UIDs, or the one with this name or UID.
+fn selected<'a>(manifest: &'a Manifest, tenant: Option<&str>) -> Vec<(&'a String, &'a History)> {
     let mut tenants: Vec<_> = manifest.tenants().collect();
     tenants.retain(|(uid, history)| tenant.is_none_or(|name| name == *uid || name == history.name));
     tenants.sort_by_key(|(_, history)| (history.name != "default", &history.name));
+    tenants
+}
+
+/// Describes the seconds that cannot be restored.
+fn gaps(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
+    let mut gaps = Vec::new();
+    for (uid, history) in selected(manifest, tenant) {
+        gaps.extend(manifest.gaps(history).into_iter().map(|(first, last)| {
+            json!({
+                "tenant": history.name,
+                "uid": uid,
+                "first_time": time_text(first),
+                "last_time": time_text(last),
+            })
+        }));
+    }
+    gaps
+}
+
+/// Describes the chains: each is a full backup and the changes that follow it.
+fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
     let mut chains = Vec::new();
-    for (uid, history) in tenants {
+    for (uid, history) in selected(manifest, tenant) {
         chains.extend(history.chains.iter().map(|chain| {
             json!({
                 "tenant": history.name,

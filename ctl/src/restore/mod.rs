@@ -15,6 +15,7 @@ mod cluster;
 mod downloads;
 mod export;
 mod found;
+mod later;
 mod list;
 mod member;
 mod site;

@@ -37,7 +37,6 @@ use super::{
     found::{Found, Selection, Tenant},
     in_parallel, now_ms, on_thread, print, runtime, snapshot,
     source::{Location, Source},
-    summary,
 };
 use crate::{
     Failure,
@@ -75,7 +74,7 @@ pub(crate) async fn site(globals: &Globals, args: &RestoreSiteArgs) -> Result<()
 
 impl SiteRun {
     fn new(globals: &Globals, args: &RestoreSiteArgs) -> Result<SiteRun, Error> {
-        let source = Source::of_flags(&args.selection.source)?;
+        let source = Source::for_restore(&args.selection.source, args.without_revocations)?;
         if args.new_name.is_some() && args.selection.tenant.len() != 1 {
             return Err("--new-name needs a single --tenant".into());
         }
@@ -136,7 +135,7 @@ impl SiteRun {
             }
             result.is_err().then_some(name)
         });
-        print(summary::later_changes());
+        print(found.later_changes());
         // The source may have returned during the restore.
         self.check_source_stopped(&runtime, &found, 0)?;
         let unread = found.failures.into_iter().map(|(name, _)| name);
@@ -170,7 +169,7 @@ impl SiteRun {
             return Err("there is no tenant to restore".into());
         }
         let outdated = match &found.timeline {
-            None => Some("a snapshot file lacks later moves, CAs and revocations"),
+            None => Some("a snapshot file may lack later moves, CAs and revocations"),
             Some(timeline) if timeline.is_newest_state => None,
             Some(_) => Some("this is not known to be the newest state of the archive"),
         };
@@ -205,8 +204,7 @@ impl SiteRun {
         found: &Found,
         quiet_ms: u64,
     ) -> Result<(), Error> {
-        let (Location::Archive { url, .. }, Some(timeline)) =
-            (&self.source.location, &found.timeline)
+        let (Location::Archive(url), Some(timeline)) = (&self.source.location, &found.timeline)
         else {
             return Ok(());
         };

@@ -2,11 +2,11 @@
 
 use std::{path::Path, sync::Arc, time::UNIX_EPOCH};
 
-use holdfast_backup::continuous::time_text;
+use holdfast_backup::continuous::{RestoredAccess, time_text};
 use holdfast_backup::file::{
     Backup, Format, HashCheck, Platform, encryption::KeySet, with_progress,
 };
-use holdfast_state::{Registry, ServingState, TenantRecord, TenantRecords};
+use holdfast_state::{Registry, ServingState, TenantRecord, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
 
 use super::{
@@ -28,8 +28,12 @@ pub(super) fn read(
     let platform = backup.platform()?;
     let registry = platform.as_ref().map(|it| it.registry.clone());
     let list = registry.clone().unwrap_or_default();
+    let label = backup.contents.tenant.as_ref();
+    let is_named = |name: &String| label.is_some_and(|label| label.is_named(name));
     let ids = match &registry {
-        None if selection.accepts_unnamed => vec![TenantId::DEFAULT],
+        None if selection.accepts_unnamed || selection.only.iter().any(is_named) => {
+            vec![TenantId::DEFAULT]
+        }
         _ => select(&list, selection)?,
     };
     let others = Vec::from_iter(ids.iter().copied().filter(|id| *id != TenantId::DEFAULT));
@@ -43,9 +47,10 @@ pub(super) fn read(
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let time_ms = u64::try_from(modified.as_millis())?;
-    let single = match registry {
-        Some(_) => "",
-        None => " of one unnamed tenant, shown as default",
+    let single = match (&registry, label) {
+        (Some(_), _) => String::new(),
+        (None, Some(it)) => format!(" of the tenant {} ({}), shown as default", it.name, it.uid),
+        (None, None) => " of one unnamed tenant, shown as default".to_owned(),
     };
     let mut found = Found {
         heading: format!(
@@ -73,6 +78,9 @@ pub(super) fn read(
                 .push((TenantRecords::fence_key(id), target.into()));
         }
         found.tenants.push(default);
+    } else if selection.needs_platform_revocations {
+        let auth = backup.contents.records.auth.clone();
+        found.excluded_default = Some(RestoredAccess::new(TenantUid::default(), auth));
     }
     let names = Vec::from_iter(others.iter().map(|id| record(*id).name));
     if let Some((platform, keys)) = decryptable(platform.as_ref(), keys, &names.join(", "))? {

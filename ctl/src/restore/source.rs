@@ -3,7 +3,7 @@
 use std::{fmt, path::Path, path::PathBuf, sync::Arc};
 
 use holdfast_backup::{
-    continuous::{Archive, Target},
+    continuous::{Archive, Target, Wanted},
     file::{Backup, HashCheck, encryption::KeySet},
 };
 use holdfast_config::Config;
@@ -13,7 +13,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use super::{
     Error, archive,
     found::{Found, Selection, Tenant},
-    member, snapshot,
+    later, member, snapshot,
 };
 use crate::cli::{ArchiveArgs, SourceArgs, as_settings};
 
@@ -21,15 +21,16 @@ use crate::cli::{ArchiveArgs, SourceArgs, as_settings};
 pub(super) struct Source {
     pub(super) location: Location,
     pub(super) keys: Option<KeySet>,
+    /// The state of an archive. For a file, only the time of the restore counts.
+    pub(super) wanted: Wanted,
+    /// For a file: the URL and the keys of the archive with its later revocations.
+    later_archive: Option<(String, Option<KeySet>)>,
 }
 
 pub(super) enum Location {
     File(PathBuf, HashCheck),
-    Archive {
-        url: String,
-        timeline: Option<String>,
-        target: Target,
-    },
+    /// With its URL.
+    Archive(String),
 }
 
 impl Source {
@@ -40,22 +41,48 @@ impl Source {
         Source::new(args, settings_of(&args.archive, is_named)?.as_deref())
     }
 
+    /// Like [`Source::of_flags`], for a restore.
+    pub(super) fn for_restore(
+        args: &SourceArgs,
+        without_revocations: bool,
+    ) -> Result<Source, Error> {
+        let is_named = args.file.is_some() || args.archive.backup_url.is_some();
+        let member = settings_of(&args.archive, is_named)?;
+        let mut source = Source::new(args, member.as_deref())?;
+        if let Some(member) = member.filter(|_| !without_revocations) {
+            source.follow_archive_of(args, &member)?;
+        }
+        Ok(source)
+    }
+
     /// Takes what the flags lack from a member's settings.
     pub(super) fn new(args: &SourceArgs, member: Option<&Config>) -> Result<Source, Error> {
         let location = match &args.file {
             Some(path) if args.skip_hash_check => Location::File(path.clone(), HashCheck::Skipped),
             Some(path) => Location::File(path.clone(), HashCheck::Required),
-            None => Location::Archive {
-                url: url_of(&args.archive, member)?,
-                timeline: args.archive.timeline.clone(),
-                target: args
-                    .at
-                    .as_deref()
-                    .map_or(Ok(Target::Newest), parse_target)?,
-            },
+            None => Location::Archive(url_of(&args.archive, member)?),
         };
-        let keys = keys_of(&args.archive, member)?;
-        Ok(Source { location, keys })
+        let target = args.at.as_deref().map(parse_target).transpose()?;
+        let timeline = args.archive.timeline.as_deref();
+        Ok(Source {
+            location,
+            keys: keys_of(&args.archive, member)?,
+            wanted: Wanted::new(timeline, target.unwrap_or(Target::Newest)),
+            later_archive: None,
+        })
+    }
+
+    /// Lets a file get the later revocations from a member's archive, if it has one.
+    pub(super) fn follow_archive_of(
+        &mut self,
+        args: &SourceArgs,
+        member: &Config,
+    ) -> Result<(), Error> {
+        if let (Location::File(..), Some(backup)) = (&self.location, &member.backup) {
+            let keys = keys_of(&args.archive, Some(member))?;
+            self.later_archive = Some((backup.url.clone(), keys));
+        }
+        Ok(())
     }
 
     /// Reads and verifies the selected tenants. Temporary files go to `directory`.
@@ -65,21 +92,28 @@ impl Source {
                 snapshot::read(path, *check, self.keys.as_ref(), selection)
                     .map_err(|error| super::failed_at(path, error))?
             }
-            Location::Archive {
-                url,
-                timeline,
-                target,
-            } => {
+            Location::Archive(url) => {
                 super::downloads::create(directory)?;
                 let archive = Archive::open(url, self.keys.clone())?.with_retries();
-                archive::read(
-                    archive,
-                    (timeline.as_deref(), *target),
-                    selection,
-                    directory,
-                )?
+                let wanted = Wanted {
+                    tenant: selection.only.first().cloned(),
+                    ..self.wanted.clone()
+                };
+                archive::read(archive, &wanted, selection, directory)?
             }
         };
+        if let Some((url, keys)) = &self.later_archive {
+            super::downloads::create(directory)?;
+            let (runtime, until_ms) = (super::runtime()?, self.wanted.until_ms);
+            let followed = Archive::open(url, keys.clone()).and_then(|archive| {
+                runtime.block_on(later::follow_snapshot(
+                    archive, &mut found, until_ms, directory,
+                ))
+            });
+            followed.map_err(|error| {
+                format!("cannot read the later revocations at --backup-url: {error}\nIf that archive is lost, give --without-revocations")
+            })?;
+        }
         found.tenants.sort_by_key(|tenant| tenant.id);
         Ok(found)
     }
@@ -110,7 +144,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.location {
             Location::File(path, _) => write!(f, "{}", path.display()),
-            Location::Archive { .. } => f.write_str("The backup"),
+            Location::Archive(_) => f.write_str("The backup"),
         }
     }
 }

@@ -29,13 +29,20 @@ impl Found {
         let levels = self.tenants.iter().map(|it| it.contents.origin.level);
         levels.fold(OLDEST_LEVEL, u32::max)
     }
-}
 
-/// What happened after the backup, for the restores that bring tenants back with their CAs.
-pub(super) fn later_changes() -> String {
-    format!(
-        "{LOST_REVOCATIONS_WARNING}\nWarning: if a tenant has moved to another cluster after this backup, both accept writes for it. Delete it here before clients connect.\n"
-    )
+    /// What may have happened after the backup, for the restores that bring tenants back with their
+    /// CAs.
+    pub(super) fn later_changes(&self) -> String {
+        let lost = match self.continued_timeline {
+            Some(_) => {
+                "Warning: revocations after the archive's last upload are lost. Each tenant must repeat those that `holdfastctl cert list-revoked` lacks."
+            }
+            None => LOST_REVOCATIONS_WARNING,
+        };
+        format!(
+            "{lost}\nWarning: if a tenant has moved to another cluster after this backup, both accept writes for it. Delete it here before clients connect.\n"
+        )
+    }
 }
 
 /// A line for each tenant that `--exclude` leaves out, or whose keys a move has taken away.

@@ -59,10 +59,12 @@ const EMPTY_IMPORT: &str = "the start of a restore";
 
 /// Replaces the keys of the caller's tenant by those of a backup.
 pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Result<(), Failure> {
-    let source = Source::of_flags(&args.source).map_err(failure)?;
+    let mut source =
+        Source::for_restore(&args.source, args.without_revocations).map_err(failure)?;
     let target = ImportClient::connect("target", globals, &RETRY).await?;
     let status = target.checked_status(&args.name).await?;
-    let is_new = check_target(&status, args, &source.location)?;
+    let is_new = check_target(&status, args, &source)?;
+    source.wanted.own_timelines.clone_from(&status.timelines);
     let selection = Selection {
         only: vec![args.tenant.as_ref().unwrap_or(&status.uid).clone()],
         accepts_unnamed: args.tenant.is_none(),
@@ -84,6 +86,7 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
     })
     .await?;
     drop(downloads);
+    check_source_tenant(&contents, &status, args.tenant.as_deref(), is_new)?;
     let (last, tenant) = (contents.records.revision, &status.tenant);
     // A tenant may have begun at a raised revision.
     let is_unwritten = last <= 1
@@ -130,6 +133,26 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
     Ok(())
 }
 
+/// Refuses a file of another tenant, unless the command names that, or the target is new.
+fn check_source_tenant(
+    contents: &Contents,
+    status: &ImportStatusResponse,
+    named: Option<&str>,
+    is_new: bool,
+) -> Result<(), Failure> {
+    match &contents.tenant {
+        Some(file)
+            if !named.map_or(is_new || file.is_named(&status.uid), |it| file.is_named(it)) =>
+        {
+            Err(failure(format!(
+                "the file has the tenant {} ({}), not {} ({}). Nothing was changed. To take that tenant's data, give --tenant={}",
+                file.name, file.uid, status.tenant, status.uid, file.uid
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Lets a tenant that was never written begin at the raised revision, because its clients may have
 /// used the tenant of the backup. Only an import can skip revisions, so this makes an empty one.
 async fn raise_new_tenant(
@@ -165,7 +188,12 @@ async fn roll_back(
     // A tenant awaits a rollback after `tenant reset` has emptied it. That may have lost
     // revocations of credentials, which must be back before the keys are.
     if (args.with_users || status.awaits_rollback) && !args.without_revocations {
-        users::copy_revocations(target, &contents.users()).await?;
+        let left_out = users::copy_revocations(target, &contents.users()).await?;
+        if left_out > 0 {
+            print(format!(
+                "Warning: the tenant's list of revocations is full, so up to {left_out} of the backup were not added. Its own ones stay."
+            ));
+        }
     }
     if status.awaits_rollback {
         print(LOST_REVOCATIONS_WARNING);
@@ -216,7 +244,7 @@ async fn roll_back(
 fn check_target(
     status: &ImportStatusResponse,
     args: &RestoreTenantArgs,
-    location: &Location,
+    source: &Source,
 ) -> Result<bool, Failure> {
     let is_idle = status.phase() == ImportPhase::None;
     let is_new = if is_idle {
@@ -224,14 +252,9 @@ fn check_target(
     } else {
         status.source == EMPTY_IMPORT
     };
-    let is_newest = matches!(
-        location,
-        Location::Archive {
-            target: Target::Newest,
-            timeline: None,
-            ..
-        }
-    );
+    let is_newest = matches!(source.location, Location::Archive(_))
+        && source.wanted.target == Target::Newest
+        && source.wanted.timeline.is_none();
     if !(is_idle || is_new || status.awaits_rollback) || !status.fenced_for.is_empty() {
         let tenant = &status.tenant;
         Err(failure(format!(

@@ -8,6 +8,7 @@ mod time;
 use std::{collections::HashMap, env, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use holdfast_backup::continuous::RestoredAccess;
 use holdfast_backup::file::{Backup, BackupError, BumpError, Origin, with_progress, write_rows};
 use holdfast_config::Config;
 use holdfast_state::{
@@ -23,7 +24,6 @@ use super::{
     found::{Found, Selection, Tenant},
     member, on_thread, print,
     source::Source,
-    summary,
 };
 use crate::{
     Failure,
@@ -46,7 +46,7 @@ struct MemberRestore {
 }
 
 pub(crate) async fn cluster(args: &RestoreClusterArgs) -> Result<(), Failure> {
-    let restore = MemberRestore::new(args).map_err(failure)?;
+    let mut restore = MemberRestore::new(args).map_err(failure)?;
     if args.dry_run.is_set {
         let downloads = Downloads::new_in(&env::temp_dir());
         let directory = downloads.directory();
@@ -59,9 +59,9 @@ pub(crate) async fn cluster(args: &RestoreClusterArgs) -> Result<(), Failure> {
         .any(|name| Path::new(&program).ends_with(name));
     let time = match args.restore_time.as_deref() {
         None if is_etcd => None,
-        given => RestoreTime::choose(given, &restore.config, &restore.source.location)
-            .map_err(failure)?,
+        given => RestoreTime::choose(given, &restore.config, &restore.source).map_err(failure)?,
     };
+    restore.source.wanted.until_ms = time.as_ref().map_or(u64::MAX, |time| time.unix_ms);
     on_thread(move || restore.run(time.as_ref())).await
 }
 
@@ -77,13 +77,18 @@ impl MemberRestore {
         let mut selection = Selection::of_flags(&args.selection);
         let is_only_default = selection.only == [DEFAULT];
         selection.needs_settings = !is_only_default;
+        selection.needs_platform_revocations = true;
         if !selection.only.is_empty() {
             selection.only.push(DEFAULT.to_owned());
         }
         // The snapshot of a single tenant needs no key, and is refused with one.
         let needs_member = !is_only_default || flags.file.is_none();
+        let mut source = Source::new(flags, needs_member.then_some(&*config))?;
+        if !args.without_revocations {
+            source.follow_archive_of(flags, &config)?;
+        }
         Ok(MemberRestore {
-            source: Source::new(flags, needs_member.then_some(&*config))?,
+            source,
             bump: args.bump_revision,
             config,
             selection,
@@ -110,9 +115,12 @@ impl MemberRestore {
         match found.tenants.first() {
             None => return Err("--exclude leaves no tenant".into()),
             Some(first) if first.id == TenantId::DEFAULT => {}
-            Some(first) => found
-                .tenants
-                .insert(0, empty_default(first.contents.origin, directory)?),
+            Some(first) => {
+                let (origin, access) = (first.contents.origin, found.excluded_default.take());
+                found
+                    .tenants
+                    .insert(0, empty_default(origin, access, directory)?);
+            }
         }
         found
             .tenants
@@ -126,6 +134,11 @@ impl MemberRestore {
         let mut text = directory::in_new_directory(&self.config, |directory| {
             let mut found = self.read(&directory.data_dir.snap_dir())?;
             time.map_or(Ok(()), |time| time.check_after(&found))?;
+            let warnings = found.later_changes();
+            // Without a time, the members of a snapshot could each find another last timeline.
+            if time.is_none() && found.timeline.is_none() {
+                found.continued_timeline = None;
+            }
             // Afterwards, different states of a tenant would have the same revision.
             let backup_checksum = store::checksum(&records(&found));
             let revisions = self.raise_revisions(&mut found.tenants, time)?;
@@ -135,9 +148,8 @@ impl MemberRestore {
                 id: format!("{backup_checksum:x} {:x}", time.map_or(0, |it| it.unix_ms)),
             };
             let read = |rows: &mut RowSender| self.read_rows(&found, rows);
-            Ok(store::restore(&self.config, directory, &cluster, read)? + &revisions)
+            Ok(store::restore(&self.config, directory, &cluster, read)? + &revisions + &warnings)
         })?;
-        text += &summary::later_changes();
         text += match time {
             Some(time) => time.finish(),
             None if self.bump == 0 => REPEATED_REVISIONS_WARNING,
@@ -218,10 +230,18 @@ fn check_distinct_cas(tenants: &[Tenant]) -> Result<(), String> {
     Ok(())
 }
 
-/// The tenant `default` of a cluster that is restored without it.
-fn empty_default(origin: Origin, directory: &Path) -> Result<Tenant, Error> {
+/// The tenant `default` of a cluster that is restored without it. It keeps its revocations.
+fn empty_default(
+    origin: Origin,
+    access: Option<RestoredAccess>,
+    directory: &Path,
+) -> Result<Tenant, Error> {
     let id = TenantId::DEFAULT;
-    let records = TenantRecords::decode(&ResetTenant::at(1)?.records(id), id)?;
+    let mut records = TenantRecords::decode(&ResetTenant::at(1)?.records(id), id)?;
+    let revocations = access.iter().flat_map(|it| it.auth.revocations());
+    records
+        .auth
+        .replace_revocations(revocations.cloned().collect());
     downloads::create(directory)?;
     let (file, _) = Backup::in_temporary_file(directory, |file| {
         write_rows(records, origin, file, |_| Ok(())).map_err(BackupError::Io)
@@ -231,18 +251,19 @@ fn empty_default(origin: Origin, directory: &Path) -> Result<Tenant, Error> {
         .map(|it| TenantRecord::clone(it));
     let mut tenant = Tenant::new(id, record.unwrap_or_default(), file.contents.clone());
     tenant.file = Some(Arc::new(file));
-    tenant.doubts.push(
-        "default has no keys, no revocations, and only the user root, without a password"
-            .to_owned(),
-    );
+    let doubt = "default has no keys, and only the user root, without a password";
+    tenant.doubts.push(doubt.to_owned());
+    tenant
+        .doubts
+        .extend(access.into_iter().flat_map(|it| it.doubts));
     Ok(tenant)
 }
 
 /// All state records of the new cluster.
 fn records(found: &Found) -> Vec<(Bytes, Bytes)> {
     let mut records = vec![holdfast_state::level_record(found.level())];
-    if let Some(timeline) = &found.timeline {
-        let parent = u128::from_str_radix(&timeline.id, 16).unwrap_or(0);
+    if let Some(timeline) = &found.continued_timeline {
+        let parent = u128::from_str_radix(timeline, 16).unwrap_or(0);
         records.push(Timeline::child_of(parent).record());
     }
     if let Some(mut registry) = found.registry.clone() {

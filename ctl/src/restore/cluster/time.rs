@@ -8,7 +8,12 @@ use holdfast_backup::continuous::time_text;
 use holdfast_config::{Config, Profile};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::restore::{Error, found::Found, now_ms, source::Location};
+use crate::restore::{
+    Error,
+    found::Found,
+    now_ms,
+    source::{Location, Source},
+};
 
 /// Long enough to restore all members. An older time is probably that of an earlier restore.
 const AGE_MAX_MS: u64 = 86_400_000;
@@ -29,7 +34,7 @@ impl RestoreTime {
     pub(super) fn choose(
         given: Option<&str>,
         config: &Config,
-        location: &Location,
+        source: &Source,
     ) -> Result<Option<RestoreTime>, Error> {
         let mut time = RestoreTime {
             unix_ms: now_ms(),
@@ -50,14 +55,12 @@ impl RestoreTime {
             &mut time.unix_ms,
             parsed.ok_or_else(|| refused("is not a time"))?,
         );
-        match location {
+        match source.location {
             _ if time.unix_ms > now + CLOCK_SKEW_MAX_MS => return Err(refused("is in the future")),
             // A member that is restored after the others have started names their timeline.
-            Location::Archive {
-                timeline: Some(_), ..
-            } => {}
+            Location::Archive(_) if source.wanted.timeline.is_some() => {}
             _ if time.unix_ms + AGE_MAX_MS < now => return Err(refused("is more than a day old")),
-            Location::Archive { .. } => time.must_follow_timeline = true,
+            Location::Archive(_) => time.must_follow_timeline = true,
             Location::File(..) => {}
         }
         let data_dir = std::path::absolute(&config.data_dir)?;
