@@ -2,6 +2,8 @@
 
 mod archive;
 mod fence;
+#[cfg(feature = "all")]
+mod histories;
 mod import;
 #[cfg(feature = "all")]
 mod interruptions;
@@ -28,6 +30,8 @@ mod tenants;
 mod timeline_end;
 #[cfg(feature = "all")]
 mod unattended;
+#[cfg(feature = "all")]
+mod whole_state;
 
 use holdfast_harness::{
     Raw, ServerOptions, outcome, reference_etcd,

@@ -6,7 +6,11 @@ use holdfast_harness::{
     free_port, holdfast_only, outcome,
     security::{Site, Vault},
 };
-use std::{fs, process::Command};
+use std::{
+    fs,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 const PAGE: &str = include_str!("../../../docs/reference/key-sources.md");
 
@@ -111,6 +115,32 @@ fn data_and_backups_need_their_version_of_a_key_that_is_never_created_anew() {
     vault.run("delete transit/keys/holdfast");
     member.ctl("encryption rotate").unwrap_err();
     member.fails_to_restart("transit/holdfast version 2", "encryption key not found");
+}
+
+#[test]
+#[ignore = "needs vault, and waits a minute for the member to see a rotation"]
+fn after_a_rotation_the_newest_backup_does_not_need_the_old_version() {
+    holdfast_only!();
+    let (site, vault) = (Site::new(), start_vault(free_port()));
+    vault.run("write -f transit/keys/holdfast");
+    let key = format!("--backup-key={}", grant(&site, &vault, "holdfast"));
+    let url = format!("--backup-url=file://{}", site.path("backups").display());
+    // With this interval, no checkpoint is due for two minutes.
+    let member = Member::start(&site, &[&key, &url, "--backup-interval=5s"]);
+    let verify = || {
+        outcome(&mut ctl(
+            &site.path(""),
+            &format!("backup verify {url} {key}"),
+        ))
+    };
+    vault.run("write -f transit/keys/holdfast/rotate");
+    vault.run("write transit/keys/holdfast/config min_decryption_version=2");
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while let Err(error) = verify() {
+        assert!(Instant::now() < deadline, "{error}");
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    drop(member);
 }
 
 #[test]

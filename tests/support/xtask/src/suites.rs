@@ -92,7 +92,7 @@ pub(crate) const SUITES: &[Suite] = &[
             Script("tests/endurance/run --preset=small-disks"),
             Ignored(blackbox("cluster::verdicts::memory_ damage::kinds::")),
             FullSize(blackbox(
-                "data::point_in_time:: node::crash:: node::mutilation::",
+                "data::point_in_time:: data::whole_state:: node::crash:: node::mutilation::",
             )),
             Ignored(tests(
                 "holdfast-backup",
