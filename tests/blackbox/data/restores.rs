@@ -127,6 +127,8 @@ fn members_take_their_settings_from_files_and_share_one_new_restore_time() {
     assert!(outcome(&mut print).unwrap().contains(MEMBERS));
     let restore = |flags: &str| offline(&site, &format!("snapshot restore all.db {flags}"));
     fs::write(site.path("client.env"), "export ETCDCTL_CERT=root.crt\n").unwrap();
+    assert_fails(restore("--env-file=client.env"), "without `export`");
+    fs::write(site.path("client.env"), "ETCDCTL_CERT=root.crt\n").unwrap();
     assert_fails(restore("--env-file=client.env"), "names no member");
     // The refusal ends with a suggested flag. With that flag, both members get the same cluster.
     let refusal = restore("--env-file=b.env").unwrap_err();

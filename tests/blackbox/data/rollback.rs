@@ -245,9 +245,12 @@ fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
     run("copy", "user add alice --no-password");
     run("copy", "user limit alice quota-bytes=9000");
     assert_ne!(used("copy"), expected);
-    run("copy", "restore tenant copy acme.db");
+    run("copy", "restore tenant copy acme.db --tenant=acme");
     assert_eq!(used("copy"), expected);
-    run("copy", "restore tenant copy acme.db --with-users");
+    run(
+        "copy",
+        "restore tenant copy acme.db --tenant=acme --with-users",
+    );
     assert_eq!(used("copy"), expected);
 }
 
@@ -263,7 +266,7 @@ fn a_rollback_with_too_many_users_changes_neither_keys_nor_users() {
     run("acme", "put k new");
     run("acme", "snapshot save acme.db");
     run("small", "put k old");
-    let rollback = "restore tenant small acme.db --with-users";
+    let rollback = "restore tenant small acme.db --tenant=acme --with-users";
     let refused = outcome(&mut ctl_of(&site, &server, "small", rollback)).unwrap_err();
     assert!(refused.contains("too many users"), "{refused}");
     assert_eq!(run("small", "get k"), "k\nold\n");

@@ -60,7 +60,8 @@ fn a_rollback_with_an_issuer_of_a_forbidden_origin_changes_neither_keys_nor_user
     let run = |arguments| run(&site, &server, "acme", arguments);
     run("put k present");
     run("user add present --no-password");
-    let refused = outcome(&mut ctl_of(&site, &server, "acme", ROLLBACK)).unwrap_err();
+    let of_old = format!("{ROLLBACK} --tenant=old");
+    let refused = outcome(&mut ctl_of(&site, &server, "acme", &of_old)).unwrap_err();
     assert!(refused.contains("--oidc-allowed-origins"), "{refused}");
     assert_eq!(run("get k"), "k\npresent\n");
     assert_eq!(run("user list"), "kube-apiserver\npresent\nroot\n");

@@ -4,7 +4,7 @@ use super::locks::{NO_LEASE, Waiter, etcdctl, grant, interrupt, until_queued};
 use holdfast_harness::{
     MetadataChannel, Raw, Server, SharedServer,
     cluster::{Cluster, ClusterOptions},
-    refused, soon,
+    is_reference, refused, soon,
     wire::{b, get, revision, values},
 };
 use holdfast_proto::{
@@ -137,14 +137,15 @@ async fn a_campaign_writes_its_value_and_a_second_one_replaces_it() {
         (revision(&first.header), first.leader),
         (2, Some(expected.clone()))
     );
-    // A repeated campaign writes only if its value differs.
+    // A repeated campaign writes its key again. In etcd, it does only if its value differs.
+    let repeated = if is_reference() { 2 } else { 3 };
     assert_eq!(win(&raw, "e", 1234, "A").await, expected);
-    assert_eq!(raw.revision().await, 2);
+    assert_eq!(raw.revision().await, repeated);
     assert_eq!(win(&raw, "e", 1234, "B").await, expected);
     let found = leader(&raw, "e").await.unwrap();
     assert_eq!(
         (found.value, found.lease, found.mod_revision),
-        (b("B"), 1234, 3)
+        (b("B"), 1234, repeated + 1)
     );
 
     // With lease 0, the server grants a lease of 60 seconds.

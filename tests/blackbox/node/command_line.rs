@@ -121,5 +121,5 @@ fn a_configuration_file_without_an_end_is_refused() {
     let mut command = Command::new(server_binary());
     let ended = command.arg("--config-file=/dev/zero").output().unwrap();
     let output = String::from_utf8(ended.stderr).unwrap();
-    assert!(output.contains("file too large"), "{output}");
+    assert!(output.contains("it is larger than"), "{output}");
 }
