@@ -34,7 +34,7 @@ pub(crate) enum RestoreCommand {
 pub(crate) struct SourceArgs {
     /// A snapshot of Holdfast or of etcd 3.4 and later, or the data directory of an etcd that has
     /// shut down; default: the archive at --backup-url.
-    #[arg(conflicts_with_all = ["backup_url", "timeline", "at"])]
+    #[arg(conflicts_with_all = ["backup_url", "at"])]
     pub(crate) file: Option<PathBuf>,
     /// The archive's state at this second, such as 2026-01-31T23:59:59Z, or at this revision of a
     /// single tenant; default: the newest.

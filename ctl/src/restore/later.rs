@@ -7,7 +7,7 @@
 use std::{collections::HashMap, path::Path};
 
 use holdfast_backup::continuous::{
-    Archive, ArchiveError, Downloaded, LastReadable, Recovery, RestoredAccess,
+    Archive, ArchiveError, Downloaded, LastReadable, Recovery, RestoredAccess, Wanted,
 };
 use holdfast_state::{MovePhase, TenantRecord, TenantUid};
 use holdfast_storage::TenantId;
@@ -117,7 +117,7 @@ fn doubt_at_end(
 pub(super) async fn follow_snapshot(
     archive: Archive,
     found: &mut Found,
-    until_ms: u64,
+    wanted: &Wanted,
     directory: &Path,
 ) -> Result<(), ArchiveError> {
     let Some(file) = found.snapshot.as_ref().map(|file| &file.contents) else {
@@ -127,8 +127,11 @@ pub(super) async fn follow_snapshot(
     if file.origin.cluster_id == 0 || (file.tenant.is_none() && found.registry.is_none()) {
         return Ok(());
     }
-    let opened = Recovery::of_cluster(archive, file.origin.cluster_id, until_ms, directory);
+    let opened = Recovery::of_cluster(archive, file.origin.cluster_id, wanted, directory);
     let Some(recovery) = opened.await? else {
+        // The cluster may have had another archive, or none.
+        found.heading +=
+            "Warning: --backup-url has no backups of this cluster, and so no later revocations.\n";
         return Ok(());
     };
     apply_revocations(&recovery, &mut found.tenants, None).await?;

@@ -4,6 +4,7 @@ use super::{Error, failure, print, source::open_archive};
 use crate::{Failure, cli::ArchiveArgs};
 use holdfast_backup::continuous::{Archive, ArchiveError, History, Manifest, time_text};
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
 pub(crate) async fn list(
     args: &ArchiveArgs,
@@ -26,9 +27,13 @@ async fn describe(
         None => archive.timelines().await?,
     };
     let (mut timelines, mut failures) = (Vec::new(), Vec::new());
+    let mut damages = HashMap::new();
     for id in ids {
-        match archive.manifest(&id).await {
-            Ok(manifest) => timelines.push((id, manifest)),
+        match archive.manifest_and_damage(&id).await {
+            Ok((manifest, damage)) => {
+                damages.extend(damage.map(|error| (id.clone(), error.to_string())));
+                timelines.push((id, manifest));
+            }
             Err(error @ ArchiveError::NotFound(_)) if timeline.is_none() => failures.push(format!(
                 "{error}. That is normal until the first backup of a new timeline has ended."
             )),
@@ -65,7 +70,10 @@ async fn describe(
                     .map(|name| gap[name].as_str().unwrap_or_default().escape_debug());
                 format!("gap: {tenant} has no state from {first} to {last}\n")
             }));
+            let damage = damages.get(id);
+            text.extend(damage.map(|error| format!("gap: all after {time}: {error}\n")));
             all.push(json!({
+                "damage": damage,
                 "id": id, "parent": parent, "is_parallel": is_parallel, "cluster_id": cluster,
                 "time": time, "chains": chains, "gaps": gaps,
             }));

@@ -102,12 +102,16 @@ impl Source {
                 archive::read(archive, &wanted, selection, directory)?
             }
         };
+        let is_file = matches!(self.location, Location::File(..));
+        if is_file && self.wanted.timeline.is_some() && self.later_archive.is_none() {
+            return Err("--timeline needs an archive, which a restore of a file finds in a member's settings".into());
+        }
         if let Some((url, keys)) = &self.later_archive {
             super::downloads::create(directory)?;
-            let (runtime, until_ms) = (super::runtime()?, self.wanted.until_ms);
+            let (runtime, wanted) = (super::runtime()?, &self.wanted);
             let followed = Archive::open(url, keys.clone()).and_then(|archive| {
                 runtime.block_on(later::follow_snapshot(
-                    archive, &mut found, until_ms, directory,
+                    archive, &mut found, wanted, directory,
                 ))
             });
             followed.map_err(|error| {
@@ -116,6 +120,15 @@ impl Source {
         }
         found.tenants.sort_by_key(|tenant| tenant.id);
         Ok(found)
+    }
+
+    /// If no timeline is named and two clusters have written the archive: the last one of each.
+    pub(super) fn parallel_timelines(&self) -> Result<Vec<String>, Error> {
+        let (Location::Archive(url), None) = (&self.location, &self.wanted.timeline) else {
+            return Ok(Vec::new());
+        };
+        let archive = Archive::open(url, self.keys.clone())?.with_retries();
+        Ok(super::runtime()?.block_on(archive.parallel_timelines())?)
     }
 
     /// Reads a single tenant, and prints the summary. Returns it with the file of its rows.

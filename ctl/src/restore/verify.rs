@@ -5,7 +5,7 @@ use crate::{Failure, cli::SelectionArgs};
 
 /// `snapshot verify` and `backup verify`.
 pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
-    let source = Source::of_flags(&args.source).map_err(failure)?;
+    let mut source = Source::of_flags(&args.source).map_err(failure)?;
     let selection = Selection {
         needs_settings: args.tenant.is_empty(),
         ..Selection::of_flags(args)
@@ -13,9 +13,17 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
     let downloads = Downloads::new_in(&std::env::temp_dir());
     let directory = downloads.directory();
     on_thread(move || {
-        let found = source.read(&selection, &directory)?.complete()?;
-        found.check_issuers()?;
-        print(found.summary());
+        // After a rehearsal, a restore may need the timeline of either cluster.
+        let mut timelines = Vec::from_iter(source.parallel_timelines()?.into_iter().map(Some));
+        if timelines.is_empty() {
+            timelines.push(source.wanted.timeline.take());
+        }
+        for timeline in timelines {
+            source.wanted.timeline = timeline;
+            let found = source.read(&selection, &directory)?.complete()?;
+            found.check_issuers()?;
+            print(found.summary());
+        }
         print(format!("{source} is intact and can be restored."));
         Ok(())
     })

@@ -33,6 +33,13 @@ fn timelines(site: &Site, flags: &str) -> Vec<Value> {
     listed["timelines"].as_array().unwrap().clone()
 }
 
+/// Writes `member.yaml`, which names the archive.
+fn write_settings(site: &Site, flags: &str) {
+    let (url, key) = flags.split_once(' ').unwrap();
+    let settings = [url, key].map(|flag| flag[2..].replacen('=', ": ", 1) + "\n");
+    std::fs::write(site.path("member.yaml"), settings.concat()).unwrap();
+}
+
 fn revoked(site: &Site, server: &TlsServer<'_>, tenant: &str) -> Vec<String> {
     let listed = run(site, server, tenant, "cert list-revoked -w json");
     let listed: Value = serde_json::from_str(&listed).unwrap();
@@ -48,6 +55,7 @@ async fn a_rehearsal_gives_no_restore_its_data_or_its_revocations() {
     let site = Site::new();
     let (mut production, flags) = backed_up(&site);
     create(&site, &production, "acme");
+    run(&site, &production, "default", "snapshot save all.db");
     archived_second(&site, &flags).await;
     let own = timelines(&site, &flags)[0]["id"]
         .as_str()
@@ -83,10 +91,33 @@ async fn a_rehearsal_gives_no_restore_its_data_or_its_revocations() {
         refusal.contains(&format!("a copy of {own}, whose cluster went on")),
         "{refusal}"
     );
+    let verified = offline(&site, &format!("backup verify {flags}")).unwrap();
+    assert_eq!(verified.matches("Tenant acme").count(), 2, "{verified}");
+    write_settings(&site, &flags);
+    let of_file = "restore cluster all.db --config-file=member.yaml --dry-run";
+    assert_fails(offline(&site, of_file), "--timeline");
+    offline(&site, &format!("{of_file} --timeline={own}")).unwrap();
     let restore = format!("restore cluster {flags} --timeline={own}");
     restart_from(&site, &mut production, &restore);
     assert_eq!(run(&site, &production, "acme", "get k"), "k\nreal\n");
     assert!(revoked(&site, &production, "acme").is_empty());
+}
+
+#[tokio::test]
+async fn a_copy_that_starts_only_after_the_original_has_stopped_is_parallel_too() {
+    holdfast_only!();
+    let site = Site::new();
+    let (mut server, flags) = backed_up(&site);
+    archived_second(&site, &flags).await;
+    offline(&site, &format!("restore cluster {flags} --data-dir=spare")).unwrap();
+    run(&site, &server, "default", "put k real");
+    server.server.terminate();
+    std::fs::remove_dir_all(server.server.data_dir()).unwrap();
+    std::fs::rename(site.path("spare"), server.server.data_dir()).unwrap();
+    server.server.restart();
+    archived_second(&site, &flags).await;
+    let refusal = offline(&site, &format!("restore cluster {flags} --dry-run"));
+    assert_fails(refusal, "whose cluster went on");
 }
 
 #[tokio::test]
@@ -112,9 +143,7 @@ async fn no_restore_undoes_a_revocation_of_the_history_after_its_state() {
     ] {
         run(&site, &server, tenant, arguments);
     }
-    let (url, key) = flags.split_once(' ').unwrap();
-    let settings = [url, key].map(|flag| flag[2..].replacen('=', ": ", 1) + "\n");
-    std::fs::write(site.path("member.yaml"), settings.concat()).unwrap();
+    write_settings(&site, &flags);
     for source in [
         format!("{flags} --at={second}"),
         format!("{flags} --at={second} --exclude=default"),

@@ -15,7 +15,7 @@ use holdfast_state::{
     REVISION_STEP, Registry, ResetTenant, TenantRecord, TenantRecords, Timeline, raised_revision,
     registry_record_tenant, renumbered_key,
 };
-use holdfast_storage::TenantId;
+use holdfast_storage::{TenantId, level::TIMELINE_CLAIMS_LEVEL};
 
 use super::{
     DRY_RUN_MESSAGE, Error, downloads,
@@ -140,11 +140,11 @@ impl MemberRestore {
                 found.continued_timeline = None;
             }
             // Afterwards, different states of a tenant would have the same revision.
-            let backup_checksum = store::checksum(&records(&found));
+            let backup_checksum = store::checksum(&records(&found, time));
             let revisions = self.raise_revisions(&mut found.tenants, time)?;
             let cluster = store::RestoredCluster {
                 found: &found,
-                records: records(&found),
+                records: records(&found, time),
                 id: format!("{backup_checksum:x} {:x}", time.map_or(0, |it| it.unix_ms)),
             };
             let read = |rows: &mut RowSender| self.read_rows(&found, rows);
@@ -260,11 +260,15 @@ fn empty_default(
 }
 
 /// All state records of the new cluster.
-fn records(found: &Found) -> Vec<(Bytes, Bytes)> {
+fn records(found: &Found, time: Option<&RestoreTime>) -> Vec<(Bytes, Bytes)> {
     let mut records = vec![holdfast_state::level_record(found.level())];
     if let Some(timeline) = &found.continued_timeline {
         let parent = u128::from_str_radix(timeline, 16).unwrap_or(0);
-        records.push(Timeline::child_of(parent).record());
+        let timeline = match time.filter(|_| found.level() >= TIMELINE_CLAIMS_LEVEL) {
+            Some(time) => Timeline::restored_from(parent, time.read_until_ms(found)),
+            None => Timeline::child_of(parent),
+        };
+        records.push(timeline.record());
     }
     if let Some(mut registry) = found.registry.clone() {
         for tenant in found.tenants.iter().filter(|it| it.id != TenantId::DEFAULT) {

@@ -90,6 +90,16 @@ impl RestoreTime {
         }
     }
 
+    /// The time after which the source's cluster must not have written, if the new one is to continue
+    /// its history. All members of a restore get the same.
+    pub(super) fn read_until_ms(&self, found: &Found) -> u64 {
+        match (&self.receipt, &found.timeline) {
+            (None, Some(timeline)) => timeline.end_ms,
+            (None, None) => self.unix_ms,
+            (Some(_), _) => self.unix_ms / 1_000 * 1_000 + 999,
+        }
+    }
+
     /// Records that the member was restored, and returns advice for the operator.
     pub(super) fn finish(&self) -> &'static str {
         // The directory's owner may be unable to write beside it.

@@ -117,27 +117,47 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Opens the history of the cluster with this id, if the archive has one. The head is the last
-    /// timeline of that history.
+    /// Opens the history of the cluster with this id, if the archive has one. Its head is the
+    /// wanted timeline, or else its last one.
     ///
     /// # Errors
-    /// [`ArchiveError`], also if no timeline can be read.
+    /// [`ArchiveError`], also if no timeline can be read, or if the history has parallel ones.
     pub async fn of_cluster(
         archive: Archive,
         cluster_id: u64,
-        until_ms: u64,
+        wanted: &Wanted,
         directory: &Path,
     ) -> Result<Option<Recovery>, ArchiveError> {
-        let all = settled_timelines(&archive).await?;
-        let own = all.lineage.0.iter();
-        let own = own.filter(|(_, it)| it.cluster_id == cluster_id);
-        let own = own.map(|(id, _)| id.as_str()).collect();
-        let history = all.lineage.with_continuations(own, until_ms);
+        let mut all = settled_timelines(&archive).await?;
+        let own = wanted.own_timelines.iter().find(|id| all.has(id));
+        let named = wanted.timeline.as_ref().or(own);
+        let head = named.map(|id| all.choose(Some(id))).transpose()?;
+        let is_of_cluster = |id: &&str| all.lineage.0[*id].cluster_id == cluster_id;
+        let start = match &head {
+            Some(head) => {
+                let parents = all.lineage.forks(head).into_iter().map(|fork| fork.1);
+                let mut path = Vec::from_iter([head.as_str()].into_iter().chain(parents));
+                path.truncate(path.iter().rposition(is_of_cluster).unwrap_or(0) + 1);
+                BTreeSet::from_iter(path)
+            }
+            None => all
+                .lineage
+                .0
+                .keys()
+                .map(String::as_str)
+                .filter(is_of_cluster)
+                .collect(),
+        };
+        let history = all.lineage.with_continuations(start, wanted.until_ms);
         let (Some(first), Some(last)) = (history.first(), history.last()) else {
             return all.into_failure().map_or(Ok(None), Err);
         };
         let mut recovery = all.open(&Arc::new(archive), (first, &history), directory);
-        recovery.head = (*last).to_owned();
+        let is_earlier = |it: &Recovery| it.manifest.began_ms() <= wanted.until_ms;
+        if head.is_none() && recovery.parallel.iter().any(is_earlier) {
+            return Err(all.ambiguity());
+        }
+        recovery.head = head.clone().unwrap_or_else(|| (*last).to_owned());
         Ok(Some(recovery))
     }
 

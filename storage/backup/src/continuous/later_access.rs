@@ -181,11 +181,7 @@ impl Recovery {
 
     /// A parallel timeline cannot fail a restore.
     async fn note_parallel_revocations(&self, tenants: &mut [RestoredAccess]) {
-        let since_ms = tenants.iter().map(|it| it.time_ms).min().unwrap_or(0);
         for timeline in &self.parallel {
-            if timeline.manifest.end_ms() < since_ms {
-                continue;
-            }
             let (id, found) = (
                 &timeline.timeline,
                 timeline.last_access(tenants, None).await,

@@ -26,10 +26,13 @@ impl Manifest {
 
     /// Whether the timeline of `parent` has grown since this one forked from it.
     pub fn is_parallel_to(&self, parent: &Manifest) -> bool {
-        match self.forked_at {
-            0 => parent.end_ms() > self.began_ms() + CLOCK_SKEW_MAX_MS,
-            number => parent.number > number,
-        }
+        // A restored cluster may begin its timeline long after the restore.
+        let has_missed_rounds = (1..parent.end_ms()).contains(&self.restored_ms);
+        has_missed_rounds
+            || match self.forked_at {
+                0 => parent.end_ms() > self.began_ms() + CLOCK_SKEW_MAX_MS,
+                number => parent.number > number,
+            }
     }
 }
 
@@ -77,15 +80,25 @@ impl Lineage {
             let continues = |(parent, is_parallel): (&String, bool)| {
                 ids.contains(parent.as_str()) && !is_parallel
             };
+            // A cluster that was restored from a file may not know its parent.
+            let follows_one = || ids.iter().any(|id| self.0[*id].end_ms() < it.began_ms());
             !ids.contains(id.as_str())
                 && it.began_ms() <= until_ms
-                && self.parent_of(id).is_some_and(continues)
+                && self.parent_of(id).map_or_else(follows_one, continues)
         }) {
             ids.insert(next);
         }
         let mut sorted = Vec::from_iter(ids);
-        sorted.sort_by_key(|id| (self.forks(id).len(), self.0[*id].began_ms()));
+        sorted.sort_by_key(|id| self.0[*id].began_ms());
         sorted
+    }
+
+    /// If two timelines are parallel, all that no other continues. Otherwise none.
+    pub(crate) fn parallel_ends(&self) -> Vec<String> {
+        let forks = Vec::from_iter(self.0.keys().filter_map(|id| self.parent_of(id)));
+        let has_parallel = forks.iter().any(|(_, is_parallel)| *is_parallel);
+        let ends = self.0.keys().filter(|id| !forks.contains(&(id, false)));
+        ends.filter(|_| has_parallel).cloned().collect()
     }
 
     /// How long to wait at `now_ms` until each parent has missed a round. Until then, its cluster

@@ -84,6 +84,9 @@ pub struct Manifest {
     /// When this timeline began, in milliseconds since the epoch. 0 if it is unknown.
     #[prost(uint64, tag = "20")]
     pub(crate) began_ms: u64,
+    /// The restore has read the parent up to this time, in milliseconds since the epoch, or 0.
+    #[prost(uint64, tag = "21")]
+    pub(crate) restored_ms: u64,
 }
 
 /// A checkpoint, and when it was written.
@@ -424,23 +427,36 @@ impl Manifest {
     }
 
     /// The first and the last second of each gap in a tenant's backups, in milliseconds since the
-    /// epoch: its states in these were lost, or no member has run.
+    /// epoch: its states in these were lost, it was in an import, or no member has run.
     pub fn gaps(&self, history: &History) -> Vec<(u64, u64)> {
         let (Some(first), Some(last)) = (history.chains.first(), history.chains.last()) else {
             return Vec::new();
         };
         let stops = self.periods.windows(2);
         let mut gaps = Vec::from_iter(stops.map(|pair| (pair[0].to + 1, pair[1].from - 1)));
-        for gap in history.chains.iter().flat_map(|chain| &chain.gaps) {
+        let import = last.last.is_importing.then_some(Period {
+            from: last.last.time,
+            to: last.last.until,
+        });
+        let listed = history.chains.iter().flat_map(|chain| &chain.gaps);
+        for gap in listed.chain(&import) {
             let within = |it: &Period| (gap.from.max(it.from), gap.to.min(it.to));
             gaps.extend(self.periods.iter().map(within));
         }
-        gaps.retain(|(from, to)| first.first_time < *from && from <= to && *to < last.last.until);
+        gaps.retain(|(from, to)| first.first_time <= *from && from <= to && *to <= last.last.until);
         gaps.sort_unstable();
         let seconds = gaps
             .into_iter()
             .map(|(from, to)| (unix_ms(next_second(from)), unix_ms(to) / 1_000 * 1_000));
-        seconds.filter(|(from, to)| from <= to).collect()
+        let mut seconds = Vec::from_iter(seconds.filter(|(from, to)| from <= to));
+        seconds.dedup_by(|next, last| {
+            let touches = (last.0..=last.1 + 1_000).contains(&next.0);
+            if touches {
+                last.1 = last.1.max(next.1);
+            }
+            touches
+        });
+        seconds
     }
 
     /// The stamp of a Unix second. Fails unless exactly one period contains that second.

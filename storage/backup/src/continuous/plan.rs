@@ -94,7 +94,10 @@ impl<'a> RestorePlan<'a> {
             }
             for skipped in next.skipped.iter().filter(|it| it.after < revision) {
                 if revision < skipped.before {
-                    return Err(missing_revision(revision));
+                    return Err(ArchiveError::NotFound(format!(
+                        "no backup has revision {revision}, because a rollback or an import went from {} to {}",
+                        skipped.after, skipped.before
+                    )));
                 }
                 let outline = &mut self.state.outline;
                 outline.compacted = outline.compacted.max(skipped.before);
@@ -136,7 +139,7 @@ impl<'a> RestorePlan<'a> {
         };
         // Without a recent mark, the state at `wanted` is unknown.
         if wanted - time > READING_AGE_MAX_MS {
-            return Err(uncovered("earlier", time.saturating_add(999)));
+            return Err(uncovered("earlier", time));
         }
         if let Some(mark) = mark.filter(|it| !found.lacks_records || it.revision != before.revision)
         {

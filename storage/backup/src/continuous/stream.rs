@@ -259,6 +259,18 @@ impl Archive {
         Ok(self.readable_manifest(timeline).await?.manifest)
     }
 
+    /// Like [`Archive::manifest`], and says why a later manifest cannot be read.
+    ///
+    /// # Errors
+    /// As for [`Archive::manifest`].
+    pub async fn manifest_and_damage(
+        &self,
+        timeline: &str,
+    ) -> Result<(Manifest, Option<ArchiveError>), ArchiveError> {
+        let found = self.readable_manifest(timeline).await?;
+        Ok((found.manifest, found.damage))
+    }
+
     pub(crate) async fn readable_manifest(
         &self,
         timeline: &str,

@@ -119,6 +119,14 @@ impl Archive {
         Ok(Timelines::read(self).await?.newest())
     }
 
+    /// If two clusters have written at the same time: the last timeline of each cluster.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn parallel_timelines(&self) -> Result<Vec<String>, ArchiveError> {
+        Ok(Timelines::read(self).await?.lineage.parallel_ends())
+    }
+
     /// The value of [`super::Manifest::ancestors`] for a child of `parent`. It is empty if that
     /// cannot be read.
     pub(crate) async fn ancestors_of(&self, parent: &str) -> Vec<String> {
@@ -268,10 +276,16 @@ impl Timelines {
         Err(ArchiveError::NotFound(match named {
             _ if choices.is_empty() => "--backup-url has no backups".to_owned(),
             Some(_) => format!("give one of these as --timeline:{choices}"),
-            None => {
-                format!("no timeline continues all others, so give one as --timeline:{choices}")
-            }
+            None => return Err(self.ambiguity()),
         }))
+    }
+
+    /// The error for a restore that would have to choose between timelines.
+    pub(crate) fn ambiguity(&self) -> ArchiveError {
+        ArchiveError::NotFound(format!(
+            "no timeline continues all others, so give one as --timeline, or remove that of a stopped rehearsal from the archive's directory {PREFIX}:{}",
+            self.describe_all()
+        ))
     }
 
     /// A line for each timeline, in the order of their beginnings.

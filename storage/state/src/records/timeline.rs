@@ -54,6 +54,21 @@ impl Timeline {
         }
     }
 
+    /// Like [`Timeline::child_of`], for a restore that has read the parent up to this time, in
+    /// milliseconds since the epoch. Without an id there are no claims, so it takes their place.
+    /// It needs format level 3.
+    pub fn restored_from(parent: u128, until_ms: u64) -> Timeline {
+        Timeline {
+            claims: [0, 0, 0, until_ms],
+            ..Timeline::child_of(parent)
+        }
+    }
+
+    /// The time of [`Timeline::restored_from`], or 0.
+    pub fn restored_ms(self) -> u64 {
+        if self.id == 0 { self.claims[3] } else { 0 }
+    }
+
     pub(crate) fn has_claims(&self) -> bool {
         self.claims != [0; 4]
     }

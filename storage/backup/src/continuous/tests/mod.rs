@@ -263,6 +263,12 @@ async fn a_second_before_the_first_round_has_a_new_tenant_and_an_import_is_empty
     let recovery = world.open(world.timeline().id).await.unwrap();
     let (registry, _) = recovery.registry(second).await.unwrap();
     assert!(registry.with_uid(TenantUid(1)).is_some());
+    let history = &recovery.manifest.histories[&TenantUid(1).to_string()];
+    let first_ms = world.time_ms() / 1_000 * 1_000 - 1_000;
+    assert_eq!(
+        recovery.manifest.gaps(history),
+        [(first_ms, first_ms + 1_000)]
+    );
     for target in [second, Target::Newest] {
         let recovered = world.recover(TenantUid(1), target).await;
         assert!(recovered.unwrap().is_importing);

@@ -158,7 +158,26 @@ impl<'a> Interval<'a> {
         marks.gaps.extend(uncovered_between(covered, own_from));
         let own = self.mark(own_from..=next.time, next.outline(), MarkedRecords::Final);
         marks.items.push(own);
+        marks.gaps.extend(self.imports(&marks.items, next.time));
+        marks.gaps.sort_by_key(|gap| gap.from);
         marks
+    }
+
+    /// The times of unfinished imports, whose keys the archive lacks.
+    fn imports(&self, items: &[PartItem], end: Stamp) -> Vec<Period> {
+        let (mut found, mut start) = (Vec::new(), self.last.is_importing.then_some(self.last.time));
+        for mark in items.iter().filter_map(|item| item.mark) {
+            if mark.is_importing {
+                start.get_or_insert(mark.from);
+            } else if let Some(from) = start.take() {
+                found.push(Period {
+                    from,
+                    to: mark.from - 1,
+                });
+            }
+        }
+        found.extend(start.map(|from| Period { from, to: end }));
+        found
     }
 
     fn mark(
