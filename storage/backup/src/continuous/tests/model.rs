@@ -320,11 +320,15 @@ impl ClusterHistory {
     fn assert_had(&self, uid: u128, target: Target, recovered: &Recovered) {
         let found = State::of(recovered);
         let at = |time: Option<u64>| {
-            let all = self
-                .states
-                .iter()
-                .filter(move |(at, _)| time.is_none_or(|time| time == *at));
-            all.filter_map(|(_, states)| states.get(&uid))
+            let own = self.states.iter();
+            let own = Vec::from_iter(own.filter_map(|(at, all)| Some((*at, all.get(&uid)?))));
+            let is_then = |(at, _): &&(u64, &State)| time.is_none_or(|time| time == *at);
+            let mut found = Vec::from_iter(own.iter().filter(is_then).map(|(_, it)| *it));
+            // A tenant's first and last state are dated by the nearest readings without it.
+            if found.is_empty() {
+                found.extend([own[0].1, own[own.len() - 1].1]);
+            }
+            found.into_iter()
         };
         let has_keys =
             |state: &State| (state.revision, &state.keys) == (found.revision, &found.keys);

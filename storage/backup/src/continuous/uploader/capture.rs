@@ -104,7 +104,7 @@ impl BackupSource {
         let Some(time) = self.shared.last_reading_before(first.cut.number) else {
             return Ok(None);
         };
-        let mut part = Part::of(backed_up(first.outline), (time + 1).max(last.until));
+        let mut part = Part::of(backed_up(first.outline), time.max(last.until));
         part.index = first.cut.index;
         let changes = first.records.iter().flat_map(|all| all.iter());
         let all = changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
@@ -128,9 +128,8 @@ impl BackupSource {
         moment: &Moment,
     ) -> Result<Option<CapturedPart>, ArchiveError> {
         let interval = Interval::new(&moment.trail, last, self.shared.index_of(last));
-        let (outline, changes) = interval.last_served();
         let mut part = if moment.has_departed() {
-            Part::of(outline, moment.departed_at().max(last.until))
+            Part::of(interval.last_served(), moment.departed_at().max(last.until))
         } else {
             self.describe(last, moment)?
         };
@@ -148,6 +147,7 @@ impl BackupSource {
         part.records_hash = last.records_hash;
         let records = if moment.has_departed() {
             // The store may have dropped the records.
+            let changes = interval.served_changes();
             part.records_hash ^= u64::from(!changes.is_empty());
             for (key, value) in changes {
                 writer.add(&PartItem::of_record(key, value))?;
@@ -194,8 +194,9 @@ impl BackupSource {
         if stored.uid != self.uid || moment.has_departed() {
             return Err(ArchiveError::Conflict("the tenant was removed or replaced"));
         }
-        // If the last backup has data, as in a rollback, it stays the newest until the import ends.
-        if stored.is_importing && last.revision > 1 {
+        // If the tenant had data, as in a rollback, its last backup stays the newest until the end.
+        let served = || Interval::new(&moment.trail, last, last.index).last_served();
+        if stored.is_importing && (last.revision > 1 || served().revision > 1) {
             let replaced = self.uid.map(|uid| (uid.to_string(), moment.time));
             self.shared.replaced_at.lock().extend(replaced);
             return Err(ArchiveError::Conflict("the tenant is being replaced"));

@@ -84,9 +84,14 @@ impl<'a> Interval<'a> {
         backed_up(self.stored_outline(position))
     }
 
-    /// The last state that the tenant has served, and the changes of records that lead to it.
-    pub(super) fn last_served(&self) -> (Outline, RecordChanges) {
-        (self.outline(self.end()), self.changes(0, self.end()))
+    /// The last state that the tenant has served.
+    pub(super) fn last_served(&self) -> Outline {
+        self.outline(self.end())
+    }
+
+    /// The changes of records that lead to that state.
+    pub(super) fn served_changes(&self) -> RecordChanges {
+        self.changes(0, self.end())
     }
 
     fn changes(&self, from: usize, to: usize) -> RecordChanges {

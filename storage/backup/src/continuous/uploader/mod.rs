@@ -4,8 +4,10 @@
 //! revision. A new leader reads the manifest to find out where to continue.
 
 mod capture;
+mod compaction;
 mod leader;
 mod leader_context;
+mod marking;
 mod marks;
 mod readings;
 mod records;

@@ -4,14 +4,13 @@
 //! the rows that the journal has not released to the tenant's *spool*, a list of temporary files.
 //! If they do not fit, the tenant needs a full backup.
 
-use super::Uploader;
 use crate::continuous::ArchiveError;
 use crate::continuous::file::{Download, PartItem, PartWriter};
 use holdfast_runtime::threads::CpuYielder;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, Row, TenantId};
-use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -85,6 +84,53 @@ impl Spool {
         Ok(())
     }
 
+    /// Saves a tenant's rows in `(released, newest]`, with units of disk space in a directory. If
+    /// they do not fit, it gives up all rows.
+    pub(super) fn save(
+        &mut self,
+        (view, tenant): (&StoreView, TenantId),
+        (released, newest): (i64, i64),
+        (units, directory): (&Arc<Semaphore>, &Path),
+    ) {
+        self.release(released.min(newest));
+        let saved = scan_rows(view, tenant, (self.through, newest), |row| {
+            Ok(self.add(row, units, directory)?)
+        });
+        self.through = self.through.max(newest);
+        if !matches!(saved, Ok(true)) {
+            tracing::debug!(%tenant, ?saved, "cannot save the rows that the backup lacks");
+            self.release(self.through);
+        }
+    }
+
+    /// Returns `false` if the row does not fit.
+    fn add(&mut self, row: Row, units: &Arc<Semaphore>, directory: &Path) -> std::io::Result<bool> {
+        let open = match &mut self.open {
+            Some(open) => open,
+            none => {
+                let Some(unit) = reserve(units, self.closed.len()) else {
+                    return Ok(false);
+                };
+                none.insert(OpenSegment {
+                    writer: PartWriter::create(directory)?,
+                    last_revision: 0,
+                    unit,
+                })
+            }
+        };
+        open.last_revision = row.revision.main;
+        open.writer.add(&PartItem::of_row(row))?;
+        if open.writer.bytes >= UNIT_BYTES {
+            self.close()?;
+        }
+        Ok(true)
+    }
+
+    /// Deletes the files with no rows after a revision.
+    pub(super) fn release_saved(&mut self, revision: i64) {
+        self.release(revision.min(self.through));
+    }
+
     /// Gives up the rows up to a revision.
     fn release(&mut self, revision: i64) {
         self.closed.retain(|it| it.last_revision > revision);
@@ -133,80 +179,6 @@ pub(super) fn scan_rows(
         }
     }
     Ok(true)
-}
-
-impl Uploader {
-    /// Must be called before the store drops rows of a compaction.
-    pub fn before_drop(&self, tenant: TenantId, rows: &[Revision]) {
-        if let Some(newest) = rows.iter().map(|row| row.main).max() {
-            self.save_through(tenant, newest);
-        }
-    }
-
-    /// Must be called before the store drops a removed tenant.
-    pub fn before_erasure(&self, tenant: TenantId) {
-        let revision = self.tenants.journal().trail(tenant).latest().revision;
-        self.save_through(tenant, revision);
-    }
-
-    pub(super) fn spool(&self, tenant: TenantId) -> Arc<Mutex<Spool>> {
-        self.spools.lock().entry(tenant).or_default().clone()
-    }
-
-    /// Deletes the files whose rows the journal has released.
-    pub(super) fn release_spools(&self) {
-        self.spools.lock().retain(|id, spool| {
-            let Some(released) = self.tenants.journal().released_revision(*id) else {
-                return Arc::strong_count(spool) > 1;
-            };
-            // A spool that is being written is released the next time.
-            if let Some(mut spool) = spool.try_lock() {
-                let through = spool.through;
-                spool.release(released.min(through));
-            }
-            true
-        });
-    }
-
-    fn save_through(&self, tenant: TenantId, newest: i64) {
-        let spool = self.spool(tenant);
-        let mut spool = spool.lock();
-        let released = self.tenants.journal().trail(tenant).released_revision;
-        spool.release(released.min(newest));
-        let saved = self.save(tenant, newest, &mut spool);
-        spool.through = spool.through.max(newest);
-        if !saved.is_ok_and(|is_complete| is_complete) {
-            tracing::debug!(%tenant, "no room for the rows that the backup lacks");
-            let through = spool.through;
-            spool.release(through);
-        }
-    }
-
-    /// Appends the rows up to a revision. Returns `false` if they do not fit.
-    fn save(&self, tenant: TenantId, newest: i64, spool: &mut Spool) -> Result<bool, ArchiveError> {
-        let view = self.tenants.store().view();
-        scan_rows(&view, tenant, (spool.through, newest), |row| {
-            let open = match &mut spool.open {
-                Some(open) => open,
-                none => {
-                    let Some(unit) = reserve(&self.spool_units, spool.closed.len()) else {
-                        return Ok(false);
-                    };
-                    none.insert(OpenSegment {
-                        writer: PartWriter::create(&self.options.directory)?,
-                        last_revision: 0,
-                        unit,
-                    })
-                }
-            };
-            open.last_revision = row.revision.main;
-            open.writer.add(&PartItem::of_row(row))?;
-            if open.writer.bytes >= UNIT_BYTES {
-                spool.close()?;
-            }
-            Ok(true)
-        })
-    }
 }
 
 #[cfg(test)]
