@@ -6,8 +6,7 @@ use super::usage::usage_report;
 use crate::Node;
 use crate::lifecycle::FatalError;
 use crate::raft::errors::propose_error_status;
-use crate::state::lease_expiry;
-use crate::state::lease_renewal::renew_leases;
+use crate::state::lease_renewal::{self, renew_leases};
 use bytes::Bytes;
 use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Denied, Duty};
@@ -264,7 +263,7 @@ impl PeerHandler for PeerRequestHandler {
                 .quarantine
                 .check()
                 .map_err(|error| status::refused(&error))?;
-            Ok(lease_expiry::time_to_live(node, &tenant, request.lease).await)
+            Ok(lease_renewal::time_to_live(node, &tenant, request.lease).await)
         })
     }
 

@@ -3,9 +3,7 @@
 //! A keep-alive for an expired lease responds only after the lease and its keys are deleted. It
 //! requests a round of revocations, so that it need not wait for the next periodic one.
 
-use crate::Node;
 use holdfast_consensus::Status;
-use holdfast_peer::LeaseTimes;
 use holdfast_state::Tenant;
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock};
@@ -19,7 +17,7 @@ pub const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct LeaseExpiry {
     /// Held for writing from the choice of a round's commands until they are in the log. A renewal
     /// waits for that before it resets a checkpoint, so that the reset cannot overtake it. So does
-    /// [`time_to_live`].
+    /// `lease_renewal::time_to_live`.
     pub round: RwLock<()>,
     /// Notified when a request waits.
     pub round_requested: Notify,
@@ -42,24 +40,4 @@ impl LeaseExpiry {
             let _ = tokio::time::timeout(LEASE_EXPIRY_INTERVAL, round_finished).await;
         }
     }
-}
-
-/// The times of a lease, on the leader.
-///
-/// `None` also promises that each revocation which this leader has chosen for that id is in the
-/// log. A revocation names only the id, so it would end a new lease with the same id that got into
-/// the log first. That happens if a client revokes the old lease just as it expires, or if a slow
-/// revocation is repeated.
-pub async fn time_to_live(node: &Node, tenant: &Tenant, id: i64) -> Option<LeaseTimes> {
-    let Some((time, _)) = tenant
-        .leases
-        .time_to_live(id, false, node.state.clock.now())
-    else {
-        drop(node.state.lease_expiry.round.read().await);
-        return None;
-    };
-    Some(LeaseTimes {
-        granted_secs: time.granted_secs,
-        remaining_secs: time.remaining_secs(),
-    })
 }

@@ -9,6 +9,7 @@ use crate::raft::errors;
 use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Failure;
+use holdfast_peer::LeaseTimes;
 use holdfast_replica::{Renewal, RenewalError};
 use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::lease::Millis;
@@ -78,4 +79,24 @@ fn renewal_status(error: RenewalError) -> Status {
         RenewalError::NotLeader => status::failed(Failure::NotLeader),
         RenewalError::Denied(denied) => status::denied(denied),
     }
+}
+
+/// The times of a lease, on the leader.
+///
+/// `None` also promises that each revocation which this leader has chosen for that id is in the
+/// log. A revocation names only the id, so it would end a new lease with the same id that got into
+/// the log first. That happens if a client revokes the old lease just as it expires, or if a slow
+/// revocation is repeated.
+pub async fn time_to_live(node: &Node, tenant: &Tenant, id: i64) -> Option<LeaseTimes> {
+    let Some((time, _)) = tenant
+        .leases
+        .time_to_live(id, false, node.state.clock.now())
+    else {
+        drop(node.state.lease_expiry.round.read().await);
+        return None;
+    };
+    Some(LeaseTimes {
+        granted_secs: time.granted_secs,
+        remaining_secs: time.remaining_secs(),
+    })
 }

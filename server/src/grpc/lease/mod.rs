@@ -18,7 +18,7 @@ use holdfast_auth::{Access, Caller, Denied, KeyRange, Verb};
 use holdfast_connections::request_body::RequestStream;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
-use holdfast_node::state::lease_expiry;
+use holdfast_node::state::lease_renewal;
 use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_runtime::shares::Resource;
@@ -101,7 +101,7 @@ impl<'a> LeaseService<'a> {
     }
 
     /// Refuses an id that a client has chosen while the previous lease with that id can still be
-    /// revoked by the leader: see [`lease_expiry::time_to_live`].
+    /// revoked by the leader: see [`lease_renewal::time_to_live`].
     async fn check_id_is_free(&self, caller: &Caller, id: i64) -> Result<(), Status> {
         if self.ttl_at_leader(caller, id).await?.is_none() {
             return Ok(());
@@ -351,7 +351,7 @@ impl<'a> LeaseService<'a> {
         loop {
             let leader = current_leader(node).await?;
             let response = if leader == node.identity.member {
-                let times = lease_expiry::time_to_live(node, self.tenant, id).await;
+                let times = lease_renewal::time_to_live(node, self.tenant, id).await;
                 if node.raft.status.leads() {
                     Ok(times)
                 } else {
