@@ -51,6 +51,8 @@ pub enum ErrorKind {
     QuotaExceeded,
     /// A disk of the members is full.
     DiskFull,
+    /// The tenant's list of revocations has no room for an entry.
+    RevocationsFull,
     /// The tenant has no import in progress.
     NotImporting,
     /// The member writes no audit files that could be searched.
@@ -92,6 +94,7 @@ impl ErrorKind {
             _ if message.starts_with("not ready") => Self::NotReady,
             _ if message.starts_with("too many requests") => Self::TooManyRequests,
             _ if message.starts_with("request is too large") => Self::RequestTooLarge,
+            _ if message.starts_with("the list of revocations is full") => Self::RevocationsFull,
             _ if message.starts_with("no space left") => Self::DiskFull,
             _ if message.starts_with("this needs format level") => Self::NotFinalized,
             _ => Self::OtherOfMember,

@@ -71,7 +71,7 @@ const ARROWS: &[&str] = &[
     "harness: certs doubles proto",
     "model: auth state storage",
     "simulator: auth backup consensus doubles model proto replica state storage",
-    "tests: certs client config doubles harness kms proto simulator storage",
+    "tests: backup certs client config doubles harness kms proto simulator storage",
     "xtask:",
 ];
 

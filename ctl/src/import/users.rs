@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use holdfast_auth::AuthError;
 use holdfast_backup::file::{User, Users};
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
@@ -238,7 +237,7 @@ pub(crate) async fn copy_revocations(
             target.try_call(|link| async move { link.access().revoke(request.clone()).await });
         match sent.await? {
             Ok(_) => {}
-            Err(status) if status.message() == AuthError::TooManyRevocations.to_string() => {
+            Err(status) if ErrorKind::of(&status) == ErrorKind::RevocationsFull => {
                 left_out += request.targets.len();
             }
             Err(status) => {
