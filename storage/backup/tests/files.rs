@@ -144,7 +144,7 @@ fn an_interrupted_compaction_is_completed() {
     // Version 2 of the key `gap` is missing. That is damage, unless a compaction was running.
     let message = refusal(&[("key", key.clone())]);
     assert!(
-        message.contains("bucket key is damaged in page 2: row 4/0"),
+        message.contains("row 4/0 does not follow the previous row of its key"),
         "{message}"
     );
     let meta = vec![(b"scheduledCompactRev".to_vec(), revision(7))];

@@ -77,7 +77,7 @@ impl Subtree {
             keys: self.sum.keys + usize::from(inserted.new_key),
             live: self.sum.live + usize::from(inserted.version.is_live())
                 - usize::from(inserted.previous.is_some()),
-            newest: inserted.version.modified.main,
+            newest: self.sum.newest.max(inserted.version.modified.main),
             // Superseding a version can only lower its key's `garbage_at`, so the minimum stays
             // exact.
             garbage_at: self.sum.garbage_at.min(inserted.garbage_at),

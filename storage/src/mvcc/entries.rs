@@ -58,13 +58,6 @@ impl Default for Entries {
 }
 
 impl Entries {
-    pub(super) fn with_capacity(count: usize) -> Entries {
-        Entries {
-            heads: Vec::with_capacity(count),
-            ..Entries::default()
-        }
-    }
-
     pub(super) fn len(&self) -> usize {
         self.heads.len()
     }
@@ -272,18 +265,6 @@ impl Entries {
         if extra_fields.len() > 0 {
             let start = self.start(position);
             self.replace(position, start..start, extra_fields.as_slice());
-        }
-    }
-
-    /// Appends a new key with its older versions: `chain`, of at most [`CHAIN_BYTES_MAX`] bytes,
-    /// and the history before it.
-    pub(super) fn push(&mut self, version: &Version, chain: &[u8], history: Option<History>) {
-        let position = self.len();
-        self.insert(position, version);
-        let end = self.records.len();
-        self.replace(position, end..end, chain);
-        if let Some(history) = history {
-            self.histories.push((position as u16, history));
         }
     }
 

@@ -49,6 +49,7 @@ impl Default for Keys {
 }
 
 impl Keys {
+    #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -141,13 +142,6 @@ impl Keys {
         self.insert(self.len, key);
     }
 
-    /// Appends a key that is longer than [`PACKED_BYTES_MAX`], without a copy.
-    pub(super) fn push_long(&mut self, key: Arc<[u8]>) {
-        let position = self.len as u16;
-        self.push(&[]);
-        self.long.push((position, key));
-    }
-
     pub(super) fn remove(&mut self, position: usize) {
         let packed = self.packed(position);
         self.ends.copy_within(position + 1..self.len, position);
@@ -206,11 +200,6 @@ impl Keys {
                 .drain(..)
                 .map(|(position, key)| (count + position, key)),
         );
-    }
-
-    /// Frees unused capacity.
-    pub(super) fn shrink(&mut self) {
-        self.bytes.shrink_to_fit();
     }
 }
 

@@ -10,8 +10,6 @@
 //! or watch from the mark on can see are *garbage*, and *pruning* removes them later, in bounded
 //! steps.
 
-mod build;
-mod chains;
 mod edit;
 mod entries;
 mod generations;

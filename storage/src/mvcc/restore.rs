@@ -1,21 +1,16 @@
 //! Rebuilds the index from rows.
 //!
-//! Rows arrive by revision, but the tree is ordered by key. So keys are looked up in a hash table,
-//! the distinct keys are sorted once, and the tree is built bottom-up. This takes a quarter of the
-//! time of single insertions, and leaves full nodes.
+//! Rows arrive by revision, but the tree is ordered by key. So they are collected in batches, and
+//! inserted in the order of their keys, which finds the nodes in the processor's cache. A batch is
+//! small beside the index, so that a member which runs within its memory can also start.
 
-use super::build::build;
-use super::chains::{ChainBuilder, LinkPosition};
-use super::entries::Entries;
-use super::keys::PACKED_BYTES_MAX;
-use super::node::{LEAF_MAX, Leaf};
 use super::version::Version;
 use super::{FIRST_REVISION, Mvcc, NEVER_COMPACTED};
 use crate::{Revision, Row};
-use std::collections::HashMap;
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
-use std::sync::Arc;
+
+/// A batch takes up to this share of the index's memory, but at least [`BATCH_BYTES_MIN`].
+const BATCHES_PER_INDEX: usize = 6;
+const BATCH_BYTES_MIN: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 
 /// Higher revisions are damage: at a million writes per second it takes 146,000 years to get there.
 /// Arithmetic on lower ones cannot overflow.
@@ -107,130 +102,72 @@ pub enum RestoreError {
     Discontinuous(Revision),
 }
 
-/// An index being rebuilt.
+/// An index being rebuilt. After an error, it is of no further use.
 pub struct Restore {
-    revision: i64,
-    compacted: i64,
+    index: Mvcc,
     last: Option<Revision>,
-    arena: KeyArena,
-    slots: Vec<Slot>,
-    chains: ChainBuilder,
-    /// The slot of a key by the key's hash; slots of equal hashes are chained.
-    table: HashMap<u64, u32, BuildHasherDefault<IdentityHasher>>,
-    hasher: RandomState,
-    superseded: usize,
+    /// The rows that the index lacks, and their keys in one buffer.
+    batch: Vec<PendingRow>,
+    keys: Vec<u8>,
 }
 
-/// All distinct keys.
-#[derive(Default)]
-struct KeyArena {
-    /// Short keys, concatenated.
-    packed: Vec<u8>,
-    /// The tree shares these, so that they are in memory only once.
-    long: Vec<Arc<[u8]>>,
-}
-
-impl KeyArena {
-    /// Returns the key's [`Slot::start`].
-    fn push(&mut self, key: &[u8]) -> usize {
-        if key.len() > PACKED_BYTES_MAX {
-            self.long.push(key.into());
-            return self.long.len() - 1;
-        }
-        self.packed.extend_from_slice(key);
-        self.packed.len() - key.len()
-    }
-}
-
-/// One distinct key, with its versions so far.
-struct Slot {
-    /// The key's position in [`KeyArena::packed`] or [`KeyArena::long`].
-    start: usize,
-    len: u32,
-    /// One more than the slot of another key with the same hash, 0 for none.
-    next: u32,
-    current: Version,
-    /// The newest superseded version.
-    older: Option<LinkPosition>,
-}
-
-/// The table's keys are hashes already.
-#[derive(Default)]
-struct IdentityHasher(u64);
-
-impl Hasher for IdentityHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = self.0.rotate_left(8) ^ u64::from(*byte);
-        }
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
+/// A row of the batch.
+struct PendingRow {
+    /// The position of its key in [`Restore::keys`].
+    key: std::ops::Range<usize>,
+    version: Version,
 }
 
 impl Restore {
     pub(super) fn new(revision: i64, compacted: i64) -> Restore {
         Restore {
-            revision,
-            compacted,
+            index: Mvcc {
+                revision,
+                compacted,
+                ..Mvcc::new()
+            },
             last: None,
-            arena: KeyArena::default(),
-            slots: Vec::new(),
-            chains: ChainBuilder::default(),
-            table: HashMap::default(),
-            hasher: RandomState::new(),
-            superseded: 0,
+            batch: Vec::new(),
+            keys: Vec::new(),
         }
     }
 
     /// Adds the next row. Rows may be garbage at the compaction mark if pruning was not finished;
-    /// it will continue with them.
+    /// it will continue with them. A later call may report that this row is discontinuous.
     pub fn row(&mut self, row: RowHeader<'_>) -> Result<(), RestoreError> {
         let version = self.check_row(&row)?;
-        let hash = self.hasher.hash_one(row.key);
-        let newest = self.slots.len();
-        let mut next = 0;
-        // If a slot with this hash has the key, the row supersedes that key's current version.
-        if let Some(&first) = self.table.get(&hash) {
-            let mut at = first;
-            loop {
-                let slot = &mut self.slots[at as usize];
-                if slot.key(&self.arena) == row.key {
-                    if !follows(&slot.current, &version) {
-                        return Err(RestoreError::Discontinuous(row.revision));
-                    }
-                    slot.older = self.chains.push(&version, &slot.current, slot.older);
-                    slot.current = version;
-                    self.superseded += 1;
-                    self.last = Some(row.revision);
-                    return Ok(());
-                }
-                match slot.next.checked_sub(1) {
-                    Some(other) => at = other,
-                    None => break,
-                }
-            }
-            next = first + 1;
-        }
-        // A new key gets a new slot, in front of any others with the same hash.
-        let (Ok(slot), Ok(len)) = (u32::try_from(newest), u32::try_from(row.key.len())) else {
-            return Err(RestoreError::Malformed(row.revision));
-        };
-        self.table.insert(hash, slot);
-        self.slots.push(Slot {
-            start: self.arena.push(row.key),
-            len,
-            next,
-            current: version,
-            older: None,
-        });
         self.last = Some(row.revision);
+        let key = self.keys.len()..self.keys.len() + row.key.len();
+        self.keys.extend_from_slice(row.key);
+        self.batch.push(PendingRow { key, version });
+        let bytes = self.keys.len() + size_of_val(&self.batch[..]);
+        if bytes > BATCH_BYTES_MIN.max(self.index.memory_bytes() / BATCHES_PER_INDEX) {
+            self.insert_batch()?;
+        }
+        Ok(())
+    }
+
+    fn insert_batch(&mut self) -> Result<(), RestoreError> {
+        for (_, number) in in_key_order(&self.keys, &self.batch) {
+            let PendingRow { key, version } = &self.batch[number];
+            let mut is_continuous = true;
+            let inserted =
+                self.index
+                    .root
+                    .put(&self.keys[key.clone()], |before: Option<&Version>| {
+                        is_continuous = before.is_none_or(|before| follows(before, version));
+                        *version
+                    });
+            if !is_continuous {
+                return Err(RestoreError::Discontinuous(version.modified));
+            } else if inserted.new_key {
+                self.index.key_bytes += key.len();
+            } else {
+                self.index.superseded += 1;
+            }
+        }
+        self.batch.clear();
+        self.keys.clear();
         Ok(())
     }
 
@@ -239,24 +176,15 @@ impl Restore {
         if self.last.is_some_and(|last| last >= modified) {
             return Err(RestoreError::Order(modified));
         }
-        if modified.main <= FIRST_REVISION || modified.main > self.revision {
+        if modified.main <= FIRST_REVISION || modified.main > self.index.revision {
             return Err(RestoreError::OutOfBounds(modified));
         }
         row.version()
     }
 
     /// Builds the index.
-    pub fn finish(self) -> Result<Mvcc, RestoreError> {
-        let Restore {
-            revision,
-            compacted,
-            arena,
-            slots,
-            mut chains,
-            table,
-            superseded,
-            ..
-        } = self;
+    pub fn finish(mut self) -> Result<Mvcc, RestoreError> {
+        let (revision, compacted) = (self.index.revision, self.index.compacted);
         if !(FIRST_REVISION..=REVISION_MAX).contains(&revision)
             || !(NEVER_COMPACTED..=revision).contains(&compacted)
         {
@@ -265,84 +193,34 @@ impl Restore {
                 compacted,
             });
         }
-        drop(table);
-        let order = in_key_order(&arena, &slots);
-        // Distribute the sorted keys evenly over as few leaves as possible.
-        let groups = order.len().div_ceil(LEAF_MAX);
-        let mut leaves = Vec::with_capacity(groups);
-        let mut rest = order.into_iter();
-        for group in 0..groups {
-            let share = rest.len().div_ceil(groups - group);
-            let mut leaf = Leaf {
-                entries: Entries::with_capacity(share),
-                ..Leaf::default()
-            };
-            for (_, number) in rest.by_ref().take(share) {
-                let slot = &slots[number as usize];
-                match slot.long_key(&arena) {
-                    Some(key) => leaf.keys.push_long(Arc::clone(key)),
-                    None => leaf.keys.push(slot.key(&arena)),
-                }
-                let (chain, history) = chains.take(slot.current, slot.older);
-                leaf.entries.push(&slot.current, chain, history);
-            }
-            leaves.push(leaf);
-        }
-        let mut mvcc = Mvcc {
-            root: build(leaves),
-            revision,
-            compacted,
-            key_bytes: slots.iter().map(|slot| slot.len as usize).sum(),
-            superseded,
-            ..Mvcc::new()
-        };
-        mvcc.count_kept_tombstones();
-        Ok(mvcc)
+        self.insert_batch()?;
+        self.index.count_kept_tombstones();
+        Ok(self.index)
     }
 }
 
-impl Slot {
-    fn long_key<'a>(&self, arena: &'a KeyArena) -> Option<&'a Arc<[u8]>> {
-        (self.len as usize > PACKED_BYTES_MAX).then(|| &arena.long[self.start])
-    }
-
-    fn key<'a>(&self, arena: &'a KeyArena) -> &'a [u8] {
-        match self.long_key(arena) {
-            Some(key) => key,
-            None => &arena.packed[self.start..self.start + self.len as usize],
-        }
-    }
-}
-
-/// The slots' numbers in the order of their keys, each with the eight bytes after the common
-/// prefix of all keys. Those bytes decide most comparisons without reading the keys, which are
-/// scattered in memory.
-fn in_key_order(arena: &KeyArena, slots: &[Slot]) -> Vec<(u64, u32)> {
-    let Some(first) = slots.first().map(|slot| slot.key(arena)) else {
-        return Vec::new();
-    };
-    let common = slots.iter().fold(first.len(), |common, slot| {
-        first[..common]
-            .iter()
-            .zip(slot.key(arena))
-            .take_while(|(a, b)| a == b)
-            .count()
+/// The rows' numbers in the order of their keys and revisions, each with the eight bytes after the
+/// common prefix of all keys. Those bytes decide most comparisons without reading the keys.
+fn in_key_order(keys: &[u8], rows: &[PendingRow]) -> Vec<(u64, usize)> {
+    let key = |number: usize| &keys[rows[number].key.clone()];
+    let common = (0..rows.len()).fold(usize::MAX, |common, number| {
+        let pairs = key(0).iter().zip(key(number)).take(common);
+        pairs.take_while(|(a, b)| a == b).count()
     });
-    let head = |slot: &Slot| {
+    let head = |number| {
         let mut head = [0; 8];
         head.iter_mut()
-            .zip(&slot.key(arena)[common..])
+            .zip(&key(number)[common..])
             .for_each(|(to, from)| *to = *from);
         u64::from_be_bytes(head)
     };
-    let mut order: Vec<(u64, u32)> = (0..)
-        .zip(slots)
-        .map(|(number, slot)| (head(slot), number))
-        .collect();
-    let key = |number: u32| slots[number as usize].key(arena);
+    let mut order = Vec::from_iter((0..rows.len()).map(|number| (head(number), number)));
     // Eight bytes padded with zeros are not greater than those of any longer key. If they are
     // equal, the keys decide.
-    order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key(a.1).cmp(key(b.1))));
+    order.sort_unstable_by(|a, b| {
+        a.0.cmp(&b.0)
+            .then_with(|| (key(a.1), a.1).cmp(&(key(b.1), b.1)))
+    });
     order
 }
 

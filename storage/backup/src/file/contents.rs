@@ -7,7 +7,7 @@ use crate::file::{BackupError, Origin, Progress, TenantLabel, buckets};
 
 use holdfast_state::{CopyPath, TenantRecords, Validator};
 use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::mvcc::{KeySpan, Mvcc, Restore};
+use holdfast_storage::mvcc::{KeySpan, Mvcc, Restore, RestoreError};
 use holdfast_storage::{Row, crc32c};
 use std::collections::BTreeSet;
 
@@ -162,7 +162,8 @@ impl Contents {
 pub(crate) struct RowCheck {
     /// Whether the tenant is in an import. Its keys may then name leases that do not exist yet.
     pub(crate) is_importing: bool,
-    index: Restore,
+    /// The index reports a missing row only later, so its error belongs to no page.
+    index: Result<Restore, RestoreError>,
     rows: u64,
     last_revision: i64,
 }
@@ -172,7 +173,7 @@ impl RowCheck {
         RowCheck {
             is_importing: false,
             // The real revisions are known only at the end.
-            index: Mvcc::restore(REVISION_MAX, -1),
+            index: Ok(Mvcc::restore(REVISION_MAX, -1)),
             rows: 0,
             last_revision: 0,
         }
@@ -181,7 +182,12 @@ impl RowCheck {
     pub(crate) fn add(&mut self, row: &Row) -> Result<(), Box<dyn std::error::Error>> {
         (self.rows, self.last_revision) = (self.rows + 1, row.revision.main);
         VALIDATOR.row(row)?;
-        Ok(self.index.row(row.into())?)
+        match self.index.as_mut().map(|index| index.row(row.into())) {
+            Ok(Err(error @ RestoreError::Discontinuous(_))) => self.index = Err(error),
+            Ok(added) => added?,
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     /// For rows that were not read from the buckets of an etcd database.
@@ -221,7 +227,7 @@ impl RowCheck {
             return Err(invalid(format!("its revision {revision} is impossible")));
         }
         VALIDATOR.records(records).map_err(invalid)?;
-        let index = self.index.finish().map_err(invalid)?;
+        let index = self.index.and_then(Restore::finish).map_err(invalid)?;
         if !self.is_importing {
             add_missing_leases(&index, records, notes);
         }
