@@ -15,8 +15,7 @@ use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
 use std::sync::Arc;
 
-/// How often the remaining TTL of leases is checkpointed, in milliseconds. A restart extends a
-/// lease by at most this time.
+/// How often the remaining TTL of short leases is checkpointed, in milliseconds.
 const LEASE_CHECKPOINT_INTERVAL: Millis = Millis(10_000);
 
 /// The identity and initial membership that the state is restored with.

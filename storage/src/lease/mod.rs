@@ -9,6 +9,7 @@
 //! what [`LeaseTable::take_due`] returns.
 
 mod attached;
+mod checkpoint;
 mod expiry_delay;
 mod imported;
 mod owners;

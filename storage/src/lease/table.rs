@@ -2,6 +2,7 @@
 
 use super::Millis;
 use super::attached::AttachedKeys;
+use super::checkpoint::checkpoint_interval;
 use super::expiry_delay::ExpiryDelay;
 use super::imported::ImportedKeys;
 use super::owners::{OwnerId, Owners};
@@ -32,7 +33,8 @@ pub struct LeaseTable {
     deleted_owners: BTreeSet<OwnerId>,
     expiry: DeadlineQueue,
     checkpoints: DeadlineQueue,
-    checkpoint_interval: Millis,
+    /// The shortest time between two checkpoints of a lease.
+    interval_min: Millis,
     /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
     primary: bool,
     delay: ExpiryDelay,
@@ -115,9 +117,8 @@ impl TimeToLive {
 }
 
 impl LeaseTable {
-    /// An empty table. Leases with more than `checkpoint_interval` left get a checkpoint at that
-    /// interval.
-    pub fn new(checkpoint_interval: Millis) -> LeaseTable {
+    /// An empty table. No lease gets checkpoints more often than `checkpoint_interval_min`.
+    pub fn new(checkpoint_interval_min: Millis) -> LeaseTable {
         LeaseTable {
             leases: BTreeMap::new(),
             owners: Owners::default(),
@@ -125,7 +126,7 @@ impl LeaseTable {
             deleted_owners: BTreeSet::new(),
             expiry: DeadlineQueue::default(),
             checkpoints: DeadlineQueue::default(),
-            checkpoint_interval: checkpoint_interval.max(Millis(1)),
+            interval_min: checkpoint_interval_min.max(Millis(1)),
             primary: false,
             delay: ExpiryDelay::default(),
         }
@@ -172,7 +173,7 @@ impl LeaseTable {
             keys: self.imported.without_lease.remove(&id).unwrap_or_default(),
             owner: self.owners.add(record.owner, id),
         };
-        lease.restart_countdown(now, Millis(0), self.checkpoint_interval);
+        lease.restart_countdown(now, Millis(0), self.interval_min);
         if self.primary {
             for (queue, at) in [
                 (&mut self.expiry, lease.expiry_at),
@@ -266,7 +267,9 @@ impl LeaseTable {
         };
         let ttl = Millis::from_secs(lease.ttl_secs);
         // After more than one interval, a checkpoint may be on its way through the log.
-        if ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval {
+        if ttl.since(lease.deadline.since(now))
+            >= checkpoint_interval(lease.ttl_secs, self.interval_min)
+        {
             lease.clearing_since = now;
         }
         let clear_checkpoint = (lease.checkpoint_secs != 0 || lease.clearing_since != NEVER)
@@ -507,12 +510,15 @@ impl LeaseTable {
         due.cost += 1;
         let remaining = lease.deadline.since(now);
         let elapsed = Millis::from_secs(lease.ttl_secs).since(remaining);
-        let mut next = NEVER;
+        let (interval, mut next) = (
+            checkpoint_interval(lease.ttl_secs, self.interval_min),
+            NEVER,
+        );
         if remaining == Millis(0) {
             // An expired lease needs no checkpoint.
-        } else if elapsed < self.checkpoint_interval {
+        } else if elapsed < interval {
             // Renewed since it was queued: the full TTL is accurate enough.
-            next = now.plus(self.checkpoint_interval.since(elapsed));
+            next = now.plus(interval.since(elapsed));
             if lease.checkpoint_secs != 0 {
                 due.checkpoints.push((id, 0));
                 // The proposal may get lost, and the old checkpoint would shorten the lease.
@@ -521,8 +527,8 @@ impl LeaseTable {
         } else {
             lease.proposed_secs = i64::try_from(remaining.0.div_ceil(1000)).unwrap_or(i64::MAX);
             due.checkpoints.push((id, lease.proposed_secs));
-            if remaining > self.checkpoint_interval {
-                next = now.plus(self.checkpoint_interval);
+            if remaining > interval {
+                next = now.plus(interval);
             }
         }
         self.checkpoints
@@ -562,7 +568,7 @@ impl LeaseTable {
         let mut by_owner: BTreeMap<OwnerId, Vec<(Millis, i64, &mut Lease)>> = BTreeMap::new();
         for (id, lease) in &mut self.leases {
             if !is_planted(Defect::LeasesNotExtended) {
-                lease.restart_countdown(now, extend, self.checkpoint_interval);
+                lease.restart_countdown(now, extend, self.interval_min);
             }
             lease.expiry_at = lease.deadline;
             let of_owner = by_owner.entry(lease.owner).or_default();
@@ -639,7 +645,8 @@ impl LeaseTable {
 impl Lease {
     /// Sets the deadline to the checkpointed time or the TTL, plus `extend`. Does not update the
     /// queues.
-    fn restart_countdown(&mut self, now: Millis, extend: Millis, checkpoint_interval: Millis) {
+    fn restart_countdown(&mut self, now: Millis, extend: Millis, interval_min: Millis) {
+        let checkpoint_interval = checkpoint_interval(self.ttl_secs, interval_min);
         let remaining = Millis::from_secs(if self.checkpoint_secs == 0 {
             self.ttl_secs
         } else {

@@ -648,3 +648,18 @@ fn a_lease_expires_during_an_endless_backlog_that_advances() {
     // The TTL of 3 s, plus a delay of four waits of 0.5 s.
     assert_eq!(expired_at, Some(Millis(5_000)));
 }
+
+#[test]
+fn an_idle_lease_gets_a_checkpoint_after_each_tenth_of_its_ttl() {
+    for (ttl_secs, interval_secs) in [(60, 10), (1_000, 100), (3_600, 300), (86_400, 300)] {
+        let mut table = LeaseTable::new(Millis(10_000));
+        table.promote(Millis(0), Millis(0));
+        table.grant(1, ttl_secs, None, Millis(0)).unwrap();
+        let checkpoints = (1..ttl_secs).flat_map(|second| {
+            let due = table.due_checkpoints(Millis::from_secs(second), 9);
+            due.into_iter().map(|(_, remaining)| remaining)
+        });
+        let expected = (1..ttl_secs / interval_secs).map(|n| ttl_secs - n * interval_secs);
+        assert_eq!(Vec::from_iter(checkpoints), Vec::from_iter(expected));
+    }
+}
