@@ -169,7 +169,7 @@ impl SiteRun {
             return Err("there is no tenant to restore".into());
         }
         let outdated = match &found.timeline {
-            None => Some("a snapshot file may lack later moves, CAs and revocations"),
+            None => Some("a snapshot file lacks later moves and CAs, and may lack revocations"),
             Some(timeline) if timeline.is_newest_state => None,
             Some(_) => Some("this is not known to be the newest state of the archive"),
         };

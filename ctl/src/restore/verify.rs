@@ -13,6 +13,7 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
     let downloads = Downloads::new_in(&std::env::temp_dir());
     let directory = downloads.directory();
     on_thread(move || {
+        super::downloads::create(&directory)?;
         // After a rehearsal, a restore may need the timeline of either cluster.
         let mut timelines = Vec::from_iter(source.parallel_timelines()?.into_iter().map(Some));
         if timelines.is_empty() {

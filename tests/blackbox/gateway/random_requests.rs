@@ -313,7 +313,7 @@ impl Generator {
             1 => ("lock/unlock", self.object(vec![("key", key)])),
             2 => ("election/leader", self.exact(fields)),
             3..=4 => {
-                let new_value = format!("at {}", self.revision);
+                let new_value = format!("value {}", self.below(1 << 30));
                 fields.push(("value", self.bytes(&[new_value.as_bytes()])));
                 ("election/campaign", self.exact(fields))
             }

@@ -411,6 +411,7 @@ async fn an_earlier_second_arrives_suspended_with_the_last_readable_cas_and_revo
         states.push((ca, leaked, archive.files()));
         if states.len() == 1 {
             archive.renew(&mut source);
+            archive.wait_current(&source).await;
         } else {
             source.cluster.resume(0);
         }
@@ -499,7 +500,7 @@ async fn an_earlier_second_shows_later_moves_and_deletions_and_refuses_a_name_th
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
-async fn only_the_newest_timeline_serves_at_once_and_no_other_timeline_changes_the_result() {
+async fn only_the_newest_timeline_serves_at_once_and_an_earlier_one_gets_later_revocations() {
     holdfast_only!();
     let archive = Archive::default();
     let (mut source, target, ca) = Box::pin(acme_pair(&archive)).await;
@@ -519,11 +520,10 @@ async fn only_the_newest_timeline_serves_at_once_and_no_other_timeline_changes_t
     archive.wait_current(&source).await;
     source.cluster.kill(0);
     let earlier = archive.command(&format!("--timeline={first}"));
-    let root = restore_suspended(&target, &earlier, NOT_NEWEST, (&ca, &[&leaked_first])).await;
+    let (reason, leaked) = ("it has other CAs", [&leaked_first, &leaked_second]);
+    let root = restore_suspended(&target, &earlier, reason, (&ca, &leaked)).await;
     let seen = root.revision().await;
-    Client::new(&target, 0, &leaked_second)
-        .wait_accepted()
-        .await;
+    assert_leaked_is_refused(&target, 0, &leaked_second).await;
     remove_acme(&target).await;
 
     // An unrelated cluster takes over the archive, and has another tenant with the same name.

@@ -82,6 +82,14 @@ impl Trail {
         self.steps.back().map_or(self.base, |step| step.outline)
     }
 
+    /// The first cut at which the tenant was present. `None` for the copy of a move that has not
+    /// arrived.
+    pub fn present_since(&self) -> Option<u64> {
+        let step = self.steps.iter().find(|it| it.outline.is_present);
+        let of_step = step.map(|it| it.cut.number);
+        self.base.is_present.then_some(self.first_cut).or(of_step)
+    }
+
     fn add(&mut self, cut: Cut, outline: Outline, records: RecordChanges) {
         let before = self.latest();
         let is_turn = outline.compacted > before.revision
@@ -213,8 +221,8 @@ impl Journal {
         })
     }
 
-    /// The tenants that were removed or have moved away, and whose last steps are not released.
-    pub fn departed(&self) -> Vec<(TenantId, Arc<TenantRecord>)> {
+    /// The tenants that are not present, and whose last steps are not released.
+    pub fn absent(&self) -> Vec<(TenantId, Arc<TenantRecord>)> {
         let all = self.trails.iter();
         let gone = all.filter(|(_, it)| !it.latest().is_present && !it.steps.is_empty());
         gone.filter_map(|(id, it)| Some((*id, it.record.clone()?)))

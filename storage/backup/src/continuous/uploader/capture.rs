@@ -94,14 +94,14 @@ impl BackupSource {
             let mut journal = uploader.tenants.journal();
             let trail = journal.trail(self.id);
             let first = trail.steps.front().filter(|_| trail.is_from_creation);
-            first.cloned()
+            first.cloned().zip(trail.present_since())
         };
         let is_new = |it: &Outline| it.is_importing || (it.revision == 1 && last.id == 0);
-        let Some(first) = first.filter(|step| is_new(&step.outline)) else {
+        let Some((first, present_since)) = first.filter(|(step, _)| is_new(&step.outline)) else {
             return Ok(None);
         };
         // The list of tenants may have it at any time after the last reading without it.
-        let Some(time) = self.shared.last_reading_before(first.cut.number) else {
+        let Some(time) = self.shared.last_reading_before(present_since) else {
             return Ok(None);
         };
         let mut part = Part::of(backed_up(first.outline), time.max(last.until));

@@ -339,16 +339,21 @@ impl Leader {
             (history.created_at, history.removed) = (record.created_at, None);
         }
         let mut found = Vec::from_iter(all.iter().map(|(id, record)| (*id, record.uid)));
-        let departed = uploader.tenants.journal().departed();
-        for (id, record) in departed {
-            let history = histories
-                .entry(record.uid.to_string())
-                .or_insert(History::removed_at(now));
-            if history.removed.is_some() {
-                history.name.clone_from(&record.name);
+        let absent = uploader.tenants.journal().absent();
+        for (id, record) in absent {
+            let was_present = uploader
+                .tenants
+                .journal()
+                .trail(id)
+                .present_since()
+                .is_some();
+            let is_kept = uploader.tenants.get(id).is_some();
+            if was_present && found.iter().all(|(_, uid)| *uid != record.uid) {
+                let new = History::removed_at(now);
+                histories.entry(record.uid.to_string()).or_insert(new).name = record.name.clone();
                 found.push((id, record.uid));
-            } else if !found.contains(&(id, record.uid)) {
-                // The tenant continues under another number.
+            } else if !is_kept && !found.contains(&(id, record.uid)) {
+                // The tenant continues under another number, or its move was aborted.
                 let mut journal = uploader.tenants.journal();
                 let cut = journal.cut();
                 journal.release(id, cut, i64::MAX);
