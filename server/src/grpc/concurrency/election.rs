@@ -66,8 +66,11 @@ impl<'a> ElectionService<'a> {
                 lease: queue_entry.lease,
             };
             queue_entry.wait("election: session is expired").await?;
+            // As in etcd, a campaign that finds its key reports the revision before its new value.
+            let mut header = queue_entry.header;
+            header.revision -= i64::from(header.revision != leader.rev);
             Ok(EncodedResponse::new(CampaignResponse {
-                header: Some(queue_entry.header),
+                header: Some(header),
                 leader: Some(leader),
             }))
         });
