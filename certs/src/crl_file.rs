@@ -136,10 +136,8 @@ pub(crate) fn is_signed_by(
     let (rest, key_algorithm) = Any::from_der(spki.data).ok()?;
     let (_, key) = Any::from_der(rest).ok()?;
     // Bit strings begin with the number of unused bits, which is 0 in keys and signatures.
-    let (signature, key) = (
-        signature.data.strip_prefix(&[0])?,
-        key.data.strip_prefix(&[0])?,
-    );
+    let signature = signature.data.strip_prefix(&[0])?;
+    let key = key.data.strip_prefix(&[0])?;
     Some(algorithms.all.iter().any(|candidate| {
         candidate.signature_alg_id().as_ref() == algorithm.data
             && candidate.public_key_alg_id().as_ref() == key_algorithm.data

@@ -299,7 +299,8 @@ impl TrustStore {
                 Some(&check),
             )
             .map_err(|error| {
-                let (leaf, anchors) = (presented.leaf.der(), &cas.anchors);
+                let leaf = presented.leaf.der();
+                let anchors = &cas.anchors;
                 let limit = WebpkiLimit::of_path(&error, &leaf, presented.intermediates, anchors);
                 non_signing_issuer
                     .take()

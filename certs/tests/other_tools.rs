@@ -218,7 +218,8 @@ async fn a_constraint_that_cannot_be_evaluated_is_not_reported_as_violated() {
             "directory names",
         ),
     ] {
-        let (pki, leaf) = (Pki::new(), ca.sign(&alice));
+        let pki = Pki::new();
+        let leaf = ca.sign(&alice);
         pki.write("client-ca.crt", &ca.pem);
         let limit = WebpkiLimit::NameConstraints(form);
         let refused = refusal(&pki.server(), &pki.client_with(&leaf)).await;

@@ -62,7 +62,8 @@ fn without_contents(error: &serde_norway::Error) -> String {
     let text = error.to_string();
     match error.location() {
         Some(at) if text.contains("invalid value") || text.contains("invalid type") => {
-            let (line, column) = (at.line(), at.column());
+            let line = at.line();
+            let column = at.column();
             format!("expected a plain value at line {line} column {column}: put it in quotes")
         }
         _ => text,

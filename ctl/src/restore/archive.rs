@@ -26,7 +26,8 @@ pub(super) fn read(
     selection: &Selection,
     directory: &Path,
 ) -> Result<Found, Error> {
-    let (runtime, target) = (runtime()?, wanted.target);
+    let runtime = runtime()?;
+    let target = wanted.target;
     let recovery = runtime.block_on(Recovery::open(archive, wanted, directory.to_owned()))?;
     let mut found = describe_timeline(&recovery, target);
     let mut records = runtime.block_on(select(&recovery, target, selection, &mut found))?;
@@ -82,7 +83,8 @@ pub(super) fn read(
 }
 
 fn describe_timeline(recovery: &Recovery, target: Target) -> Found {
-    let (id, head) = (&recovery.head, recovery.head_manifest());
+    let id = &recovery.head;
+    let head = recovery.head_manifest();
     let mut heading = format!("Timeline {id} until {}\n", time_text(head.time()));
     if recovery.timeline != *id {
         heading += &format!("The state is from its ancestor {}.\n", recovery.timeline);

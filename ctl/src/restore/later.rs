@@ -59,8 +59,8 @@ pub(super) async fn take_last_settings(
         let record = &mut tenant.record;
         if let Some(last) = all.value.get(&record.uid) {
             record.client_cas.clone_from(&last.client_cas);
-            (record.accepts_platform_ca, record.generation) =
-                (last.accepts_platform_ca, last.generation);
+            record.accepts_platform_ca = last.accepts_platform_ca;
+            record.generation = last.generation;
             record.mode = last.mode;
         }
         let doubt = doubt_at_end(record, recovery, &all, "the timeline");

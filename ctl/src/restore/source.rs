@@ -108,7 +108,8 @@ impl Source {
         }
         if let Some((url, keys)) = &self.later_archive {
             super::downloads::create(directory)?;
-            let (runtime, wanted) = (super::runtime()?, &self.wanted);
+            let runtime = super::runtime()?;
+            let wanted = &self.wanted;
             let followed = Archive::open(url, keys.clone()).and_then(|archive| {
                 runtime.block_on(later::follow_snapshot(
                     archive, &mut found, wanted, directory,

@@ -133,7 +133,8 @@ impl TaskArgs {
         )
         .await?;
         recovery.registry(target).await?;
-        let (archive, time) = (self.archive()?, recovery.head_manifest().time());
+        let archive = self.archive()?;
+        let time = recovery.head_manifest().time();
         let mut is_written = false;
         if checks_writer {
             let now_ms = Timestamp::now().as_millisecond().unsigned_abs();

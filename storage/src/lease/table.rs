@@ -510,10 +510,8 @@ impl LeaseTable {
         due.cost += 1;
         let remaining = lease.deadline.since(now);
         let elapsed = Millis::from_secs(lease.ttl_secs).since(remaining);
-        let (interval, mut next) = (
-            checkpoint_interval(lease.ttl_secs, self.interval_min),
-            NEVER,
-        );
+        let interval = checkpoint_interval(lease.ttl_secs, self.interval_min);
+        let mut next = NEVER;
         if remaining == Millis(0) {
             // An expired lease needs no checkpoint.
         } else if elapsed < interval {

@@ -184,7 +184,8 @@ impl Restore {
 
     /// Builds the index.
     pub fn finish(mut self) -> Result<Mvcc, RestoreError> {
-        let (revision, compacted) = (self.index.revision, self.index.compacted);
+        let revision = self.index.revision;
+        let compacted = self.index.compacted;
         if !(FIRST_REVISION..=REVISION_MAX).contains(&revision)
             || !(NEVER_COMPACTED..=revision).contains(&compacted)
         {

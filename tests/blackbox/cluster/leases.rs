@@ -349,7 +349,8 @@ async fn the_expiry_of_a_lease_does_not_end_the_next_lease_with_its_id() {
     holdfast_only!();
     let (mut cluster, members) = start_three(ClusterOptions::new().steady());
     let leader = cluster.leader().await;
-    let (raw, followers) = (&members[leader], [(leader + 1) % 3, (leader + 2) % 3]);
+    let raw = &members[leader];
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let granted = raw.grant(grant(1, 7)).await.unwrap();
     let expiry = tokio::time::Instant::now() + Duration::from_secs(granted.ttl.unsigned_abs());
     let at = |millis| {

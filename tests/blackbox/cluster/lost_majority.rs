@@ -22,18 +22,14 @@ async fn calls_that_fail_without_a_majority_do_not_get_the_lock_later() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().links());
     let leader = cluster.leader().await;
-    let (cut_off, elsewhere) = (
-        cluster.raw(leader),
-        cluster.raw(others(&cluster, leader)[0]),
-    );
+    let cut_off = cluster.raw(leader);
+    let elsewhere = cluster.raw(others(&cluster, leader)[0]);
     grant(&cut_off, 1..=4).await;
     for name in ["m", "e"] {
         lock(&cut_off, name, 1).await.unwrap();
     }
-    let (locker, campaigner) = (
-        queue(&cut_off, "m", 2).await,
-        candidate(&cut_off, "e", 2).await,
-    );
+    let locker = queue(&cut_off, "m", 2).await;
+    let campaigner = candidate(&cut_off, "e", 2).await;
     cluster.network().isolate(leader);
     assert_eq!(
         locker.response().await.unwrap_err().code(),
@@ -78,8 +74,10 @@ async fn calls_that_fail_without_a_majority_do_not_get_the_lock_later() {
 async fn a_failed_call_does_not_take_the_lock_from_its_retry_on_another_member() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().links());
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let (raw, cut_off) = (cluster.raw(leader), cluster.raw(follower));
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
+    let raw = cluster.raw(leader);
+    let cut_off = cluster.raw(follower);
     grant(&raw, 1..=2).await;
     lock(&raw, "m", 1).await.unwrap();
     let first_try = queue(&cut_off, "m", 2).await;
@@ -106,8 +104,10 @@ async fn each_member_deletes_the_key_of_its_waiter_who_loses_the_permission_or_t
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());
     cluster.enable_auth(&[("alice", "m/")]).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let (root, alice) = (cluster.raw(leader), cluster.raw_as(follower, "alice"));
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
+    let root = cluster.raw(leader);
+    let alice = cluster.raw_as(follower, "alice");
     grant(&root, [1, 3]).await;
     grant(&alice, [2]).await;
     lock(&root, "m", 1).await.unwrap();
@@ -126,7 +126,8 @@ async fn each_member_deletes_the_key_of_its_waiter_who_loses_the_permission_or_t
 async fn a_member_that_is_cut_off_saves_a_snapshot_only_on_request() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().links());
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("snapshot.db");
     let endpoint = format!("--endpoints={}", cluster.member(follower).endpoint());

@@ -51,7 +51,8 @@ fn read_state(site: &Site, server: &TlsServer<'_>) -> State {
 
 /// A command that changes the tenant once or fails, and the tenant whose root runs it.
 fn draw(random: &mut StdRng) -> (&'static str, String) {
-    let (n, value) = (random.random_range(0..3), random.random_range(100..999));
+    let n = random.random_range(0..3);
+    let value = random.random_range(100..999);
     let command = match random.random_range(0..12) {
         0 => {
             return (
@@ -74,8 +75,10 @@ fn draw(random: &mut StdRng) -> (&'static str, String) {
 
 /// Changes the tenant for some seconds. The archive is unwritable for some of them.
 fn observe(site: &Site, server: &TlsServer<'_>, random: &mut StdRng) -> Vec<Observed> {
-    let (archive, aside) = (site.path("backups"), site.path("aside"));
-    let (start_ms, mut history) = (now_ms(), Vec::<Observed>::new());
+    let archive = site.path("backups");
+    let aside = site.path("aside");
+    let start_ms = now_ms();
+    let mut history = Vec::<Observed>::new();
     let length_ms = if full_size() { 60_000 } else { 6_000 };
     while now_ms() < start_ms + length_ms || aside.exists() {
         let ((tenant, command), from_ms) = (draw(random), now_ms());
@@ -102,7 +105,8 @@ fn observe(site: &Site, server: &TlsServer<'_>, random: &mut StdRng) -> Vec<Obse
 #[tokio::test]
 async fn a_restored_second_has_keys_users_leases_and_limits_of_one_state_in_it() {
     holdfast_only!();
-    let (site, mut random) = (Site::new(), random());
+    let site = Site::new();
+    let mut random = random();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
     let mut server = site.strict(&[&url, &site.backup_key(), "--backup-interval=3s"]);
     let flags = format!("{url} {}", site.backup_key());

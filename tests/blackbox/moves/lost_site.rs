@@ -520,7 +520,8 @@ async fn only_the_newest_timeline_serves_at_once_and_an_earlier_one_gets_later_r
     archive.wait_current(&source).await;
     source.cluster.kill(0);
     let earlier = archive.command(&format!("--timeline={first}"));
-    let (reason, leaked) = ("it has other CAs", [&leaked_first, &leaked_second]);
+    let reason = "it has other CAs";
+    let leaked = [&leaked_first, &leaked_second];
     let root = restore_suspended(&target, &earlier, reason, (&ca, &leaked)).await;
     let seen = root.revision().await;
     assert_leaked_is_refused(&target, 0, &leaked_second).await;

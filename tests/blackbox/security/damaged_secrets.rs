@@ -169,7 +169,8 @@ impl SecretFile {
 
 /// Gives each reader the damaged files of its own kind, and the intact ones of all kinds.
 fn check_readers(readers: &[(&str, Option<Kind>)], output_of: impl Fn(&Site, &str) -> String) {
-    let (site, mut random) = (Site::new(), random());
+    let site = Site::new();
+    let mut random = random();
     fs::write(site.path("key"), new_key_line().unwrap()).unwrap();
     fs::copy(site.path("ca.crt"), site.path("client-ca.crt")).unwrap();
     std::os::unix::fs::symlink("damaged", site.path("client-ca.key")).unwrap();

@@ -101,7 +101,8 @@ fn a_chain_revokes_its_clients_and_a_ca_is_revoked_only_from_a_file_of_its_own()
     let admin = Administrator::of(&site);
     let team = site.ca.intermediate("team").unwrap();
     let [first, second, innocent] = [(); 3].map(|()| root_of(&team));
-    let (root_ca, team_ca) = (site.ca.cert_pem(), first_block(team.cert_pem()));
+    let root_ca = site.ca.cert_pem();
+    let team_ca = first_block(team.cert_pem());
     let leaked = [&first, &second].map(|leaf| first_block(&leaf.cert_pem));
     admin.write(
         "chain.pem",

@@ -92,7 +92,8 @@ impl Selection {
             ));
         }
         let describe = |it: &&CertificateSummary| {
-            let (serial, subject) = (&it.serial_hex, &it.subject);
+            let serial = &it.serial_hex;
+            let subject = &it.subject;
             if it.is_ca {
                 format!("CA {serial} ({subject}), with all certificates below it")
             } else {
@@ -186,7 +187,8 @@ fn named_target(args: &RevocationArgs) -> Result<RevocationTarget, Failure> {
                 "--subject must be ISSUER:SUBJECT, such as corp:ada@example.com, or the issuer's URL, a space and the subject",
             );
         };
-        (target.issuer, target.subject) = (issuer.to_owned(), subject.to_owned());
+        target.issuer = issuer.to_owned();
+        target.subject = subject.to_owned();
     } else {
         target.user = args.all_of.clone().unwrap_or_default();
     }

@@ -116,7 +116,8 @@ impl MemberRestore {
             None => return Err("--exclude leaves no tenant".into()),
             Some(first) if first.id == TenantId::DEFAULT => {}
             Some(first) => {
-                let (origin, access) = (first.contents.origin, found.excluded_default.take());
+                let origin = first.contents.origin;
+                let access = found.excluded_default.take();
                 found
                     .tenants
                     .insert(0, empty_default(origin, access, directory)?);

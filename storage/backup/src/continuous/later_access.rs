@@ -61,7 +61,8 @@ impl RestoredAccess {
     }
 
     fn note_users(&mut self, last: &AuthState) {
-        let (mut deleted, mut changed) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut changed = Vec::new();
         for user in self.auth.users() {
             let password = user.password.as_ref().map(|hash| hash.as_str());
             match last.user(&user.name) {
@@ -182,10 +183,8 @@ impl Recovery {
     /// A parallel timeline cannot fail a restore.
     async fn note_parallel_revocations(&self, tenants: &mut [RestoredAccess]) {
         for timeline in &self.parallel {
-            let (id, found) = (
-                &timeline.timeline,
-                timeline.last_access(tenants, None).await,
-            );
+            let id = &timeline.timeline;
+            let found = timeline.last_access(tenants, None).await;
             for (at, tenant) in tenants.iter_mut().enumerate() {
                 let all = match &found {
                     Ok(found) => found[at].iter().flat_map(|it| it.auth.revocations()),
@@ -212,7 +211,8 @@ impl Recovery {
         downloaded: Option<&Downloaded>,
     ) -> Result<Vec<Option<LastAccess>>, ArchiveError> {
         let uids = Vec::from_iter(tenants.iter().map(|it| it.uid));
-        let (mut found, mut tenants) = (Vec::new(), tenants.iter());
+        let mut found = Vec::new();
+        let mut tenants = tenants.iter();
         for batch in self.batches(&uids, Target::Newest) {
             let newest = batch
                 .iter()

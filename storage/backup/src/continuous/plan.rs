@@ -30,7 +30,8 @@ struct FoundMark {
 
 impl FoundMark {
     fn last_that(part: &Download, fits: impl Fn(&RevisionMark) -> bool) -> std::io::Result<Self> {
-        let (mut found, mut changes) = (FoundMark::default(), Vec::new());
+        let mut found = FoundMark::default();
+        let mut changes = Vec::new();
         part.items(|item| {
             changes.extend(item.change.map(|it| (it.key, it.value)));
             if let Some(mark) = item.mark {
@@ -57,7 +58,8 @@ impl<'a> RestorePlan<'a> {
             fetched.check_complete()?;
         }
         let at = fetched.parts.iter().rposition(|(part, _)| fits(part));
-        let (at, parts) = (at.unwrap_or(0), &fetched.parts);
+        let at = at.unwrap_or(0);
+        let parts = &fetched.parts;
         Ok(RestorePlan {
             chain,
             fetched,
@@ -105,7 +107,8 @@ impl<'a> RestorePlan<'a> {
         }
         self.state.has_own_records = self.state.outline.revision == revision;
         self.time = self.state.has_own_records.then_some(self.records_time);
-        (self.state.outline.revision, self.state.outline.is_importing) = (revision, false);
+        self.state.outline.revision = revision;
+        self.state.outline.is_importing = false;
         Ok(self)
     }
 
@@ -116,10 +119,12 @@ impl<'a> RestorePlan<'a> {
         wanted: Stamp,
         next_chain: impl FnOnce() -> Result<Option<RestorePlan<'a>>, ArchiveError>,
     ) -> Result<RestorePlan<'a>, ArchiveError> {
-        let (fetched, mut position) = (self.fetched, self.state.records_part + 1);
+        let fetched = self.fetched;
+        let mut position = self.state.records_part + 1;
         let (before, _) = &fetched.parts[position - 1];
         if wanted <= before.until {
-            (self.time, self.records_time) = (Some(wanted), wanted);
+            self.time = Some(wanted);
+            self.records_time = wanted;
             return Ok(self);
         }
         // The later part is the next increment, or else the full backup of the next chain.
@@ -145,7 +150,8 @@ impl<'a> RestorePlan<'a> {
         {
             // Rows after the end of a chain are only in the next one, which may have compacted them.
             if let Some(full) = next_plan {
-                (self, position) = (full, 0);
+                self = full;
+                position = 0;
             }
             if mark.revision < self.chain.first_revision {
                 return Err(uncovered("earlier", before.until));
@@ -165,7 +171,8 @@ impl<'a> RestorePlan<'a> {
 
     /// The parts from the full backup up to the last one that is needed.
     pub(crate) fn files(&self) -> Result<&'a [(Part, Download)], ArchiveError> {
-        let (parts, revision) = (&self.fetched.parts, self.state.outline.revision);
+        let parts = &self.fetched.parts;
+        let revision = self.state.outline.revision;
         let Some(last) = parts.iter().position(|(part, _)| part.revision >= revision) else {
             self.fetched.check_complete()?;
             return Err(missing_revision(revision));

@@ -130,7 +130,8 @@ impl Archive {
 
     /// Lists a directory, or with `""` the top of the archive.
     pub(crate) async fn list(&self, directory: &str) -> Result<Listing, ArchiveError> {
-        let (path, started_at) = (directory.into(), Instant::now());
+        let path = directory.into();
+        let started_at = Instant::now();
         let found = loop {
             match self.store()?.list_with_delimiter(Some(&path)).await {
                 Ok(found) => break found,

@@ -208,7 +208,8 @@ impl Timelines {
 
     /// The timelines that are neither `head` nor its ancestors.
     fn unrelated_to<'a>(&'a self, head: Option<&'a String>) -> BTreeSet<&'a String> {
-        let (mut others, mut lineage) = (BTreeSet::from_iter(self.ids()), Vec::from_iter(head));
+        let mut others = BTreeSet::from_iter(self.ids());
+        let mut lineage = Vec::from_iter(head);
         while let Some(id) = lineage.pop() {
             if let (true, Some(manifest)) = (others.remove(id), self.lineage.0.get(id)) {
                 lineage.extend(manifest.ancestors.iter().chain([&manifest.parent]));

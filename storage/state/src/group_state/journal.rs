@@ -127,7 +127,8 @@ impl Trail {
         if step.is_turn || step.records.is_some() {
             self.complete_after = self.complete_after.max(step.cut.index.min(cut.index));
         }
-        (self.base, self.first_cut) = (step.outline, step.cut.number);
+        self.base = step.outline;
+        self.first_cut = step.cut.number;
         self.is_from_creation = false;
         Some(step.outline)
     }
@@ -181,7 +182,8 @@ impl Journal {
     /// Where a term begins, if it is that of the last entry or a later one.
     pub fn start_of(&mut self, term: u64) -> Option<TermStart> {
         if term > self.term {
-            let (cut, previous_term) = (self.cut(), self.term);
+            let cut = self.cut();
+            let previous_term = self.term;
             return Some(TermStart { cut, previous_term });
         }
         (term == self.term).then_some(self.term_start)
@@ -250,7 +252,8 @@ impl Journal {
 
     /// Drops the oldest steps of the largest trails until all have at most `bytes_max`.
     pub fn trim(&mut self, bytes_max: usize) {
-        let (cut, trails) = (self.cut(), &mut self.trails);
+        let cut = self.cut();
+        let trails = &mut self.trails;
         trails.retain(|_, trail| trail.base.is_present || !trail.steps.is_empty());
         while trails.values().map(|it| it.bytes).sum::<usize>() > bytes_max
             && let Some(largest) = trails.values_mut().max_by_key(|it| it.bytes)

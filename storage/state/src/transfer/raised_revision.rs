@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn two_restores_of_a_state_with_the_revisions_of_release_0_2_do_not_repeat_revisions() {
-        let (last, now_ms) = (1_799_081_264_876_800, 1_799_500_000_000);
+        let last = 1_799_081_264_876_800;
+        let now_ms = 1_799_500_000_000;
         let written = raised_revision(last, now_ms) + 60 * 99_000;
         assert!(written > last + 3 * REVISION_STEP);
         for last in [last, written] {

@@ -29,11 +29,14 @@ struct Model {
 
 impl Model {
     fn change(&mut self) {
-        let (world, random) = (&self.world, &mut self.random);
+        let world = &self.world;
+        let random = &mut self.random;
         let registry = world.tenants().registry().clone();
         let (id, record) = registry.iter().choose(random).unwrap();
-        let (n, name) = (random.random_range(1..4), record.name.clone());
-        let (label, lease) = (format!("t{n}"), i64::from(n));
+        let n = random.random_range(1..4);
+        let name = record.name.clone();
+        let label = format!("t{n}");
+        let lease = i64::from(n);
         if self.rolling_back.contains_key(&record.uid.0) {
             return self.continue_rollback(id, record.uid);
         }

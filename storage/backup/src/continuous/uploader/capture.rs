@@ -162,7 +162,8 @@ impl BackupSource {
         let has_changed = marks.has_changes || state(&part) != state(last);
         let mut captured = finish(writer, part, records, marks)?;
         if !has_changed {
-            (captured.file, captured.gaps) = (None, Vec::new());
+            captured.file = None;
+            captured.gaps = Vec::new();
         }
         Ok(Some(captured))
     }
@@ -216,7 +217,9 @@ impl BackupSource {
         (last, part): (&Part, &mut Part),
         writer: &mut PartWriter,
     ) -> Result<bool, ArchiveError> {
-        let (breaks, mut previous, mut is_whole) = (interval.breaks(), last.revision, true);
+        let breaks = interval.breaks();
+        let mut previous = last.revision;
+        let mut is_whole = true;
         let mut check = |revision: i64| {
             let mut all = breaks.iter().map(|(revisions, _)| revisions);
             while is_whole && previous + 1 < revision {
@@ -226,7 +229,8 @@ impl BackupSource {
             }
             previous = revision;
         };
-        let (source, revisions) = ((&moment.view, self.id), (last.revision, part.revision));
+        let source = (&moment.view, self.id);
+        let revisions = (last.revision, part.revision);
         moment.saved.read(source, revisions, |row| {
             check(row.revision.main);
             writer.add(&PartItem::of_row(row))

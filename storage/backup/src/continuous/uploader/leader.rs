@@ -306,7 +306,8 @@ impl Leader {
         self.wait_for_uploads(&mut started, upload_timeout).await;
         {
             let mut manifest = self.shared.manifest.lock();
-            (manifest.round_time, manifest.round_index) = (now, index);
+            manifest.round_time = now;
+            manifest.round_index = index;
         }
         self.write_object().await
     }
@@ -477,7 +478,9 @@ impl Leader {
                 && !shared.needs_checkpoint.swap(false, Relaxed)
         });
         if previous.is_none() {
-            (next.checkpoint, self.checkpoint_time, self.checkpoint_key) = (number, time, key);
+            next.checkpoint = number;
+            self.checkpoint_time = time;
+            self.checkpoint_key = key;
             let is_due =
                 |last: &Milestone| time.abs_diff(last.time) >= uploader.cleanup_interval_ms();
             if next.milestones.last().is_none_or(is_due) {

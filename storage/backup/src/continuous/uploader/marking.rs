@@ -49,7 +49,8 @@ impl Uploader {
         }
         let started_at = self.tick();
         let has_quorum = self.confirm_quorum_within(READING_TIMEOUT).await.is_ok();
-        let (reading, mut readings) = (self.read(), self.readings.lock());
+        let reading = self.read();
+        let mut readings = self.readings.lock();
         readings.lacks_quorum = !has_quorum;
         if has_quorum && reading.time - started_at <= READING_INTERVAL_MS {
             readings.add(reading);
@@ -78,7 +79,8 @@ impl Uploader {
 
     /// Waits until this member has applied all that was committed before the call.
     pub(super) async fn confirm_quorum_within(&self, limit: Duration) -> Result<(), ArchiveError> {
-        let (started_at, term) = (self.tick(), self.member.leading_term());
+        let started_at = self.tick();
+        let term = self.member.leading_term();
         timeout(limit, self.member.linearize())
             .await
             .unwrap_or_else(|_| Err("no quorum answers".to_owned()))

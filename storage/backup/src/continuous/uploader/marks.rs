@@ -104,7 +104,8 @@ impl<'a> Interval<'a> {
     /// For each import, rollback and raised revision: the revisions that need not have rows, and
     /// those of them that were never served.
     pub(super) fn breaks(&self) -> Vec<(RangeInclusive<i64>, SkippedRevisions)> {
-        let (mut found, mut before) = (Vec::new(), self.trail.base);
+        let mut found = Vec::new();
+        let mut before = self.trail.base;
         let mut start = before.is_importing.then_some(self.last.revision);
         for step in &self.trail.steps {
             let now = step.outline;
@@ -141,7 +142,9 @@ impl<'a> Interval<'a> {
         // The last mark is that of the part itself, which comes from the store.
         let own = runs.pop_if(|run| run.to == next.time && run.position == self.end());
         let own_from = own.map_or(next.time, |run| run.from);
-        let (mut marks, mut written, mut covered) = (Marks::default(), 0, self.last.until);
+        let mut marks = Marks::default();
+        let mut written = 0;
+        let mut covered = self.last.until;
         for (at, run) in runs.iter().enumerate() {
             // A restore asks for whole seconds.
             let successor = runs.get(at + 1).map_or(own_from, |it| it.from);
@@ -152,8 +155,9 @@ impl<'a> Interval<'a> {
             if !has_final_records(run) {
                 let changes = self.changes(written, run.position).into_iter();
                 marks.items.extend(changes.map(PartItem::of_change));
-                (records, written, marks.has_changes) =
-                    (MarkedRecords::Changed, run.position, true);
+                records = MarkedRecords::Changed;
+                written = run.position;
+                marks.has_changes = true;
             }
             marks.gaps.extend(uncovered_between(covered, run.from));
             let mark = self.mark(run.from..=run.to, self.outline(run.position), records);
@@ -170,7 +174,8 @@ impl<'a> Interval<'a> {
 
     /// The times of unfinished imports, whose keys the archive lacks.
     fn imports(&self, items: &[PartItem], end: Stamp) -> Vec<Period> {
-        let (mut found, mut start) = (Vec::new(), self.last.is_importing.then_some(self.last.time));
+        let mut found = Vec::new();
+        let mut start = self.last.is_importing.then_some(self.last.time);
         for mark in items.iter().filter_map(|item| item.mark) {
             if mark.is_importing {
                 start.get_or_insert(mark.from);
@@ -204,7 +209,8 @@ impl<'a> Interval<'a> {
 
     /// The known states from the end of the last part until `end`.
     fn runs(&self, readings: &[Reading], end: Stamp) -> Vec<Run> {
-        let (steps, mut points) = (&self.trail.steps, Vec::new());
+        let steps = &self.trail.steps;
+        let mut points = Vec::new();
         let start = steps.partition_point(|step| step.cut.index <= self.last_index);
         if self.is_complete() && self.outline(start) == self.last.outline() {
             points.push((self.last.until, start));

@@ -71,8 +71,8 @@ impl Uploader {
         (manifest.cluster_id, manifest.number) = (self.options.cluster_id, manifest.number + 1);
         let is_first = manifest.periods.is_empty();
         if is_first {
-            (manifest.began_ms, manifest.restored_ms) =
-                (self.member.time_ms(), stored.restored_ms());
+            manifest.began_ms = self.member.time_ms();
+            manifest.restored_ms = stored.restored_ms();
         }
         if timeline.parent != 0 {
             manifest.parent = timeline_name(timeline.parent);
