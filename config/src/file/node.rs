@@ -51,6 +51,7 @@ impl Node {
 /// The part of a key that can be a name. After a mistake such as `{password:secret}`, the rest is a
 /// value.
 pub(super) fn shown_key(key: &str) -> String {
+    let key = &holdfast_runtime::input::without_long_words(key);
     match key.find(|c: char| !c.is_ascii_alphanumeric() && !"-_./".contains(c)) {
         Some(end) => format!("{}…", &key[..key.ceil_char_boundary(end + 1)]),
         None => key.to_owned(),

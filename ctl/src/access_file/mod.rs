@@ -9,6 +9,7 @@ pub(crate) mod write;
 mod yaml;
 
 use holdfast_proto::admin::AccessSpec;
+use holdfast_runtime::input::without_long_words;
 
 /// A file with a valid form.
 pub(crate) struct AccessFile<'a> {
@@ -22,11 +23,10 @@ pub(crate) struct AccessFile<'a> {
 impl<'a> AccessFile<'a> {
     /// An error begins with `name:line: `.
     pub(crate) fn parse(name: &'a str, text: &'a str) -> Result<Self, String> {
-        let root =
-            yaml::parse(text).map_err(|(line, reason)| format!("{name}:{line}: {reason}"))?;
-        let spec = read::spec(&root).map_err(|error| {
-            format!("{name}:{}: {}", yaml::line(text, error.node), error.reason)
-        })?;
+        let located = |line, reason: &str| format!("{name}:{line}: {}", without_long_words(reason));
+        let root = yaml::parse(text).map_err(|(line, reason)| located(line, &reason))?;
+        let spec = read::spec(&root)
+            .map_err(|error| located(yaml::line(text, error.node), &error.reason))?;
         Ok(AccessFile {
             name,
             text,

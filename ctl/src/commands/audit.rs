@@ -204,6 +204,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_file_of_public_keys_has_any_line_ends_and_at_least_one_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let count = |text: String| {
+            std::fs::write(&file, text).unwrap();
+            public_keys(&[file.path().display().to_string()]).map(|keys| keys.len())
+        };
+        for end in ["\n", "\r\n", "\r"] {
+            let key = "5a".repeat(32);
+            let text = format!("\u{feff}# keys{end}{key}{end}{key}{end}");
+            assert_eq!(count(text).ok(), Some(2));
+        }
+        let error = count("# none yet\n".to_owned()).unwrap_err().to_string();
+        assert!(error.contains("has no public key"), "{error}");
+    }
+
+    #[test]
     fn rotated_files_are_grouped_with_their_log() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);

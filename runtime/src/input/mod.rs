@@ -72,6 +72,21 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
     Ok(decode(&read(path, bytes_max)?)?.into_owned())
 }
 
+/// Shortens each word that is too long for the name of a field. A parser's error repeats an unknown
+/// name, which is the secret itself if the file is a key or a token that is followed by a colon.
+pub fn without_long_words(text: &str) -> String {
+    const WORD_BYTES_MAX: usize = 15;
+    let parts = text.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    let shorten = |part: &str| {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric());
+        if part.len() - rest.len() > WORD_BYTES_MAX {
+            return format!("{}…{rest}", &part[..4]);
+        }
+        part.to_owned()
+    };
+    parts.map(shorten).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

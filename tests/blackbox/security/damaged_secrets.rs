@@ -29,6 +29,10 @@ const SERVER_READERS: &[(&str, Option<Kind>)] = &[
         Some(Kind::PrivateKey),
     ),
     ("--encryption-key=file:damaged", Some(Kind::HexKey)),
+    (
+        "--encryption-key=vault:http://CLOSED/transit/a?token-file=damaged",
+        Some(Kind::Token),
+    ),
     ("--backup-key-file=damaged", Some(Kind::HexKey)),
     ("--config-file=damaged", Some(Kind::Settings)),
     ("--env-file=damaged", Some(Kind::Variables)),
@@ -167,7 +171,8 @@ impl SecretFile {
     }
 }
 
-/// Gives each reader the damaged files of its own kind, and the intact ones of all kinds.
+/// Gives each reader the damaged files of its own kind, and the intact ones of all kinds, also as
+/// the name of a field in YAML.
 fn check_readers(readers: &[(&str, Option<Kind>)], output_of: impl Fn(&Site, &str) -> String) {
     let site = Site::new();
     let mut random = random();
@@ -176,7 +181,13 @@ fn check_readers(readers: &[(&str, Option<Kind>)], output_of: impl Fn(&Site, &st
     std::os::unix::fs::symlink("damaged", site.path("client-ca.key")).unwrap();
     for file in SecretFile::all(&site) {
         for (reader, kind) in readers {
-            let mut variants = vec![file.text.clone().into_bytes()];
+            let whole = file.text.trim();
+            let misplaced = [
+                file.text.clone(),
+                format!("{whole}:"),
+                format!("{{{whole}}}"),
+            ];
+            let mut variants = Vec::from(misplaced.map(String::into_bytes));
             if *kind == Some(file.kind) {
                 variants.extend(file.damaged(&mut random));
             }
@@ -233,6 +244,7 @@ fn output_of_server(site: &Site, flag: &str) -> String {
         "--listen-peer-urls=http://127.0.0.1:{}",
         free_port()
     ));
+    let flag = &flag.replace("CLOSED", &format!("127.0.0.1:{}", free_port()));
     let mut running = Running::start(server.args(MEMBER.split(' ')).arg(flag));
     let deadline = Instant::now() + PATIENCE;
     // A member waits for a root key that an agent may still be writing.

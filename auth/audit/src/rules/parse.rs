@@ -1,6 +1,7 @@
 //! Parses audit rules.
 
 use crate::level::{Delivery, Level};
+use holdfast_runtime::input::without_long_words;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
@@ -112,7 +113,7 @@ pub(super) fn parse(text: &str) -> Result<Rules, RulesError> {
     } else {
         yaml()
     };
-    let document = document.map_err(RulesError::Text)?;
+    let document = document.map_err(|error| RulesError::Text(without_long_words(&error)))?;
     if document.rules.is_empty() {
         let message = "the list is empty: to record nothing, write the rule `level: none`";
         return Err(RulesError::Text(message.to_owned()));
