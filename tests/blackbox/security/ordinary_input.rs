@@ -92,6 +92,21 @@ fn a_list_of_cfssl_revokes_its_certificates_or_the_command_fails() {
     admin.run("cert revoke --crl list.crl");
     assert!(!admin.serves(&seen));
     assert!(admin.serves(&innocent));
+
+    // A later certificate of a CA may have another name than its clients and its list have.
+    let branch = site.ca.intermediate("branch").unwrap();
+    let client = root_of(&branch);
+    let later = TestLeaf {
+        is_ca: true,
+        key_pem: Some(branch.itself().key_pem.to_string()),
+        ..TestLeaf::client("Branch")
+    };
+    admin.write("later.crt", &site.ca.issue(&later).unwrap().cert_pem);
+    branch
+        .write_revocation_list(&site.path(""), "list", &TestCrl::of(&[&client]))
+        .unwrap();
+    admin.run("cert revoke --crl list.crl --allow-unknown --issuer later.crt");
+    assert!(!admin.serves(&client));
 }
 
 #[test]

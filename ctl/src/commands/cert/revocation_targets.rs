@@ -45,7 +45,9 @@ impl Selection {
             return Selection::of_certificates(path);
         }
         let targets = match &args.crl {
-            Some(path) => targets_of_lists(path, &candidates(issuer_files, known_cas)?, change)?,
+            Some(path) => {
+                targets_of_lists(path, (&keys_of(known_cas), &keys_in(issuer_files)?), change)?
+            }
             None => vec![named_target(args)?],
         };
         let describe = |serial| {
@@ -118,14 +120,18 @@ fn certificate(serial: &str, ca_name_sha256: &[u8; 32]) -> RevocationTarget {
     }
 }
 
-/// The CAs that may have signed a list.
-fn candidates(files: &[PathBuf], known: &[IssuingCa]) -> Result<Vec<CaKey>, Failure> {
-    let mut cas = Vec::from_iter(known.iter().filter_map(|ca| {
+fn keys_of(cas: &[IssuingCa]) -> Vec<CaKey> {
+    let keys = cas.iter().filter_map(|ca| {
         Some(CaKey {
             name_sha256: ca.name_sha256[..].try_into().ok()?,
             public_key: ca.public_key.to_vec(),
         })
-    }));
+    });
+    keys.collect()
+}
+
+fn keys_in(files: &[PathBuf]) -> Result<Vec<CaKey>, Failure> {
+    let mut cas = Vec::new();
     for file in files {
         let certificates = certificates_in(file).map_err(failed)?;
         cas.extend(
@@ -141,13 +147,13 @@ fn candidates(files: &[PathBuf], known: &[IssuingCa]) -> Result<Vec<CaKey>, Fail
 /// list need not do. So the name is taken from the CA whose key has signed the list.
 fn targets_of_lists(
     path: &Path,
-    cas: &[CaKey],
+    (known, given): (&[CaKey], &[CaKey]),
     change: Change,
 ) -> Result<Vec<RevocationTarget>, Failure> {
     let mut entries = BTreeSet::new();
     let lists = UnverifiedCrl::read(path).map_err(failed)?;
     for list in &lists {
-        let signers = cas.iter().filter(|ca| list.is_signed_by(ca));
+        let signers = known.iter().chain(given).filter(|ca| list.is_signed_by(ca));
         let mut names = BTreeSet::from_iter(signers.map(|ca| ca.name_sha256));
         if change == Change::Unrevoke {
             // The entries of a CA that the tenant no longer has must be removable, too.
@@ -158,6 +164,11 @@ fn targets_of_lists(
                 path.display(),
                 list.issuer
             )));
+        }
+        // A file may have a later certificate of the CA, whose name has another encoding than in
+        // its clients' certificates. The list then has theirs.
+        if !known.iter().any(|ca| list.is_signed_by(ca)) {
+            names.insert(list.issuer_sha256);
         }
         for name in names {
             entries.extend(list.serials.iter().map(|serial| (serial, name)));
