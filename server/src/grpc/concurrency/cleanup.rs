@@ -57,10 +57,12 @@ async fn delete_unless_owner(key: &QueueKey) -> bool {
     if !commit(key, if_written_at(key, -1, delete(&key.key))).await {
         return false;
     }
-    let own = match key.observer.read([key.own_range()]).await {
+    let own = match key.observer.read_as_member([key.own_range()]).await {
         Ok((_, [Some(own)])) => own,
         Ok((_, [None])) => return true,
-        Err(status) => return status.code() != Code::ResourceExhausted,
+        Err(status) => {
+            return status.code() != Code::ResourceExhausted && !may_be_committed(&status);
+        }
     };
     let queue = queue_of(&key.name);
     // A comparison with a range holds if it holds for all its keys.

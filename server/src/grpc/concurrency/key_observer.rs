@@ -10,12 +10,13 @@ use crate::calls::stream::{StreamEnd, StreamSlot, stream_end_or_drain, wait_for_
 use crate::grpc::watch::sink::{StreamSink, next_stream_id};
 use bytes::Bytes;
 use holdfast_api::grpc::{from_wire, status};
-use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
+use holdfast_auth::{Authorized, Caller, KeyRange, Policy, RequiredAccess, Verb};
 use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached_if_pending;
 use holdfast_proto::{Rpc, etcdserverpb as pb, mvccpb};
 use holdfast_runtime::shares::Account;
+use holdfast_state::request::Txn;
 use holdfast_state::watch::{CancelReason, DeliveryKind, Inbox, Message, StreamId, WatchRequest};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -76,6 +77,27 @@ impl KeyObserver {
         &self,
         ranges: [pb::RangeRequest; N],
     ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
+        self.read_with(ranges, |txn| self.authorize(txn)).await
+    }
+
+    /// Like [`KeyObserver::read`], in the member's own name. The caller must not get the result.
+    pub(super) async fn read_as_member<const N: usize>(
+        &self,
+        ranges: [pb::RangeRequest; N],
+    ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
+        let authorize = |txn| {
+            let auth = self.connection.tenant.auth();
+            let authorized = auth.authorize_on_stream(&Caller::Server, Policy::KeyScoped, txn);
+            authorized.map_err(status::denied)
+        };
+        self.read_with(ranges, authorize).await
+    }
+
+    async fn read_with<const N: usize>(
+        &self,
+        ranges: [pb::RangeRequest; N],
+        authorize: impl FnOnce(Txn) -> Result<Authorized<Txn>, Status>,
+    ) -> Result<(pb::ResponseHeader, [Option<mvccpb::KeyValue>; N]), Status> {
         let connection = &self.connection;
         let _pin = pin_index(connection, Rpc::Range);
         if !connection.tenant.index.is_loaded() {
@@ -85,7 +107,7 @@ impl KeyObserver {
             success: ranges.map(get).into(),
             ..pb::TxnRequest::default()
         };
-        let txn = self.authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
+        let txn = authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
         let connection = connection.clone();
         // Detached, because a stream whose client does not read is not polled, and would keep the
         // memory of a long read for ever.
