@@ -324,7 +324,7 @@ impl ClusterHistory {
             let own = Vec::from_iter(own.filter_map(|(at, all)| Some((*at, all.get(&uid)?))));
             let is_then = |(at, _): &&(u64, &State)| time.is_none_or(|time| time == *at);
             let mut found = Vec::from_iter(own.iter().filter(is_then).map(|(_, it)| *it));
-            // A tenant's first and last state are dated by the nearest readings without it.
+            // A tenant's first and last state are dated just before a reading, and not observed then.
             if found.is_empty() {
                 found.extend([own[0].1, own[own.len() - 1].1]);
             }

@@ -53,13 +53,13 @@ impl Moment {
         !self.trail.latest().is_present && !self.trail.steps.is_empty()
     }
 
-    /// The time of the first reading without the tenant, or else that of this moment.
+    /// The time just before the first reading without the tenant, or else that of this moment.
     fn departed_at(&self) -> Stamp {
         let steps = self.trail.steps.iter().rev();
         let first = steps.take_while(|it| !it.outline.is_present).last();
         let is_after = |it: &&Reading| first.is_some_and(|step| step.cut.number <= it.cut.number);
         let found = self.readings.iter().find(is_after);
-        found.map_or(self.time, |reading| reading.time)
+        found.map_or(self.time, |reading| reading.time - 1)
     }
 }
 
@@ -100,11 +100,11 @@ impl BackupSource {
         let Some((first, present_since)) = first.filter(|(step, _)| is_new(&step.outline)) else {
             return Ok(None);
         };
-        // The list of tenants may have it at any time after the last reading without it.
-        let Some(time) = self.shared.last_reading_before(present_since) else {
-            return Ok(None);
-        };
-        let mut part = Part::of(backed_up(first.outline), time.max(last.until));
+        // The tenant had this state before the first reading that finds it.
+        let readings = self.shared.readings_after(last.until);
+        let found = readings.iter().find(|it| it.cut.number >= present_since);
+        let time = found.map_or_else(|| self.shared.now(), |reading| reading.time);
+        let mut part = Part::of(backed_up(first.outline), (time - 1).max(last.until));
         part.index = first.cut.index;
         let changes = first.records.iter().flat_map(|all| all.iter());
         let all = changes.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));

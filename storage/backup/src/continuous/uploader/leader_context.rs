@@ -61,7 +61,7 @@ impl LeaderContext {
     pub(super) fn now(&self) -> Stamp {
         let mut now = self.uploader.tick();
         if self.uploader.member.leading_term() != Some(self.term) {
-            let read_at = self.uploader.readings.lock().last_before(u64::MAX);
+            let read_at = self.uploader.readings.lock().last_time();
             now = now.min(read_at.unwrap_or(0) + READING_INTERVAL_MS);
         }
         self.alignment.convert(now)
@@ -76,12 +76,6 @@ impl LeaderContext {
         let readings = self.uploader.readings.lock();
         let later = readings.after(self.alignment.to_local(time));
         later.map(convert).collect()
-    }
-
-    /// The stamp of the last reading before the cut with this number.
-    pub(super) fn last_reading_before(&self, cut: u64) -> Option<Stamp> {
-        let time = self.uploader.readings.lock().last_before(cut)?;
-        Some(self.alignment.convert(time))
     }
 
     /// The log index up to which the last part of a chain has its tenant's changes.

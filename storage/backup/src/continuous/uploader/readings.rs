@@ -43,10 +43,9 @@ impl Readings {
         self.confirmed.range(first..)
     }
 
-    /// The time of the last confirmed reading before the cut with this number.
-    pub(super) fn last_before(&self, cut: u64) -> Option<Stamp> {
-        let found = self.confirmed.iter().rfind(|it| it.cut.number < cut);
-        found.map(|it| it.time)
+    /// The time of the last confirmed reading.
+    pub(super) fn last_time(&self) -> Option<Stamp> {
+        self.confirmed.back().map(|it| it.time)
     }
 
     pub(super) fn add(&mut self, reading: Reading) {
