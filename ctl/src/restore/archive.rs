@@ -39,8 +39,10 @@ pub(super) fn read(
     if selection.needs_platform_revocations && !uids.contains(&TenantUid::default()) {
         found.excluded_default = Some(RestoredAccess::new(TenantUid::default(), AuthState::new()));
     }
-    let has_later =
-        target != Target::Newest || !recovery.later.is_empty() || !recovery.parallel.is_empty();
+    let has_others = [&recovery.later, &recovery.parallel]
+        .iter()
+        .any(|it| !it.is_empty());
+    let has_later = target != Target::Newest || has_others || !recovery.unreadable.is_empty();
     let progress = recovery.archive.downloaded.clone();
     progress.begin(recovery.download_bytes(&uids, target));
     let _bar = ProgressBar::show("downloading", progress);

@@ -63,6 +63,7 @@ fn write(tenant: Tenant, rows: &Backup, path: &Path) -> io::Result<()> {
     let label = tenant.contents.tenant.or(has_record.then_some(TenantLabel {
         uid: tenant.record.uid,
         name: tenant.record.name,
+        is_archived: tenant.archived.is_some(),
     }));
     with_progress("writing", |progress| {
         write_labelled_rows(

@@ -129,9 +129,10 @@ pub(super) async fn follow_snapshot(
     }
     let opened = Recovery::of_cluster(archive, file.origin.cluster_id, wanted, directory);
     let Some(recovery) = opened.await? else {
-        // The cluster may have had another archive, or none.
-        found.heading +=
-            "Warning: --backup-url has no backups of this cluster, and so no later revocations.\n";
+        if file.tenant.as_ref().is_some_and(|it| it.is_archived) {
+            let text = "the file's cluster had a continuous backup, but that is not here";
+            return Err(ArchiveError::NotFound(text.to_owned()));
+        }
         return Ok(());
     };
     apply_revocations(&recovery, &mut found.tenants, None).await?;

@@ -1,5 +1,7 @@
 //! Reads a backup as a restore would, and changes nothing.
 
+use holdfast_backup::continuous::Target;
+
 use super::{downloads::Downloads, failure, found::Selection, on_thread, print, source::Source};
 use crate::{Failure, cli::SelectionArgs};
 
@@ -15,7 +17,10 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
     on_thread(move || {
         super::downloads::create(&directory)?;
         // After a rehearsal, a restore may need the timeline of either cluster.
-        let mut timelines = Vec::from_iter(source.parallel_timelines()?.into_iter().map(Some));
+        let mut timelines = Vec::new();
+        if source.wanted.target == Target::Newest && selection.only.is_empty() {
+            timelines.extend(source.parallel_timelines()?.into_iter().map(Some));
+        }
         if timelines.is_empty() {
             timelines.push(source.wanted.timeline.take());
         }

@@ -1,10 +1,12 @@
 //! Restores from an archive that several clusters have written, and from files of other tenants.
 
 use super::{
+    archive::files,
     ctl_of,
     restores::{assert_fails, backed_up, create, offline, passed_second, restart_from},
     run,
 };
+use holdfast_doubles::TestCrl;
 use holdfast_harness::{
     PATIENCE, eventually, holdfast_only, outcome,
     security::{Site, TlsServer},
@@ -12,7 +14,7 @@ use holdfast_harness::{
 use serde_json::Value;
 
 /// Waits until a timeline has been written for longer than a second. Returns that second.
-pub(super) async fn archived_second(site: &Site, flags: &str) -> String {
+async fn archived_second(site: &Site, flags: &str) -> String {
     let has_backup = async || offline(site, &format!("backup list {flags}")).ok();
     eventually(3 * PATIENCE, "the first backup", has_backup).await;
     let second = passed_second().await;
@@ -157,6 +159,85 @@ async fn no_restore_undoes_a_revocation_of_the_history_after_its_state() {
         assert!(printed.contains("deleted since: \"gone\""), "{printed}");
         run(&site, &server, "acme", "user delete gone");
     }
+}
+
+#[tokio::test]
+async fn a_restore_does_not_take_a_missing_or_unreadable_history_for_one_without_revocations() {
+    holdfast_only!();
+    let site = Site::new();
+    let (mut server, flags) = backed_up(&site);
+    create(&site, &server, "acme");
+    archived_second(&site, &flags).await;
+    run(&site, &server, "default", "snapshot save all.db");
+    server.server.terminate();
+    let first = timelines(&site, &flags)[0]["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    restart_from(&site, &mut server, &format!("restore cluster {flags}"));
+    archived_second(&site, &flags).await;
+    server.server.terminate();
+    write_settings(&site, &flags);
+    let of_file = "restore cluster all.db --config-file=member.yaml --dry-run";
+
+    let later = files(&site.path("backups")).into_iter();
+    for file in later.filter(|file| !file.to_str().unwrap().contains(&first)) {
+        std::fs::write(file, "damaged").unwrap();
+    }
+    let of_archive = format!("restore cluster {flags} --timeline={first} --dry-run");
+    for restore in [of_file, &of_archive] {
+        let printed = offline(&site, restore).unwrap();
+        assert!(
+            printed.contains("It arrives suspended: the timeline"),
+            "{printed}"
+        );
+    }
+
+    std::fs::rename(site.path("backups"), site.path("not mounted")).unwrap();
+    assert_fails(offline(&site, of_file), "--without-revocations");
+    offline(&site, &format!("{of_file} --without-revocations")).unwrap();
+}
+
+#[tokio::test]
+async fn a_full_list_of_revocations_fails_no_restore() {
+    holdfast_only!();
+    let site = Site::new();
+    let (mut server, flags) = backed_up(&site);
+    for arguments in ["put k v", "cert revoke --serial=abcdef"] {
+        run(&site, &server, "default", arguments);
+    }
+    let second = archived_second(&site, &flags).await;
+    run(&site, &server, "default", "snapshot save early.db");
+    run(&site, &server, "default", "cert unrevoke --serial=abcdef");
+    let mut list = TestCrl::of(&[]);
+    list.revoked = (1..=20_000).map(|number| format!("{number:x}")).collect();
+    site.ca
+        .write_revocation_list(&site.path(""), "all", &list)
+        .unwrap();
+    run(&site, &server, "default", "cert revoke --crl=all.crl");
+    let one_more = outcome(&mut ctl_of(
+        &site,
+        &server,
+        "default",
+        "cert revoke --serial=abcdef",
+    ));
+    assert_fails(one_more, "full");
+
+    let restore = format!(
+        "restore tenant default early.db --with-users {}",
+        site.backup_key()
+    );
+    let printed = run(&site, &server, "default", &restore);
+    assert!(printed.contains("list of revocations is full"), "{printed}");
+    server.server.terminate();
+    restart_from(
+        &site,
+        &mut server,
+        &format!("restore cluster {flags} --at={second}"),
+    );
+    let all = revoked(&site, &server, "default");
+    assert_eq!(all.len(), 20_000);
+    assert!(!all.contains(&"abcdef".to_owned()));
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub struct Wanted {
     /// The name or UID of the tenant whose revision `target` is.
     pub tenant: Option<String>,
     /// Timelines that began after this time, in milliseconds since the epoch, are the result of the
-    /// same restore on other members.
+    /// same restore on other members. The restore of a file does not continue them.
     pub until_ms: u64,
 }
 
@@ -48,7 +48,7 @@ impl Wanted {
             for (child, parent, is_parallel) in lineage.forks(head) {
                 // What a parent has after the fork is the history of another cluster.
                 let is_before_fork = match self.target {
-                    Target::Second(second) => second <= lineage.0[child].began_ms() / 1_000,
+                    Target::Second(second) => second <= lineage.0[child].forked_ms() / 1_000,
                     Target::Newest | Target::Revision(_) => false,
                 };
                 path.insert(parent);
@@ -110,7 +110,7 @@ impl Recovery {
         let own = wanted.own_timelines.iter().find(|id| all.has(id));
         let head = all.choose(wanted.timeline.as_ref().or(own).map(String::as_str))?;
         let (chosen, path) = wanted.find(&all.lineage, &head);
-        let history = all.lineage.with_continuations(path, wanted.until_ms);
+        let history = all.lineage.with_continuations(path);
         let mut recovery = all.open(&Arc::new(archive), (chosen, &history), &directory);
         recovery.is_newest = chosen == head && all.is_newest(&head);
         recovery.head = head;
@@ -148,13 +148,17 @@ impl Recovery {
                 .filter(is_of_cluster)
                 .collect(),
         };
-        let history = all.lineage.with_continuations(start, wanted.until_ms);
-        let (Some(first), Some(last)) = (history.first(), history.last()) else {
+        let history = all.lineage.with_continuations(start);
+        let is_earlier = |id: &str| all.lineage.0[id].began_ms() <= wanted.until_ms;
+        let last = history
+            .iter()
+            .rfind(|id| is_earlier(id))
+            .or(history.first());
+        let (Some(first), Some(last)) = (history.first(), last) else {
             return all.into_failure().map_or(Ok(None), Err);
         };
         let mut recovery = all.open(&Arc::new(archive), (first, &history), directory);
-        let is_earlier = |it: &Recovery| it.manifest.began_ms() <= wanted.until_ms;
-        if head.is_none() && recovery.parallel.iter().any(is_earlier) {
+        if head.is_none() && recovery.parallel.iter().any(|it| is_earlier(&it.timeline)) {
             return Err(all.ambiguity());
         }
         recovery.head = head.clone().unwrap_or_else(|| (*last).to_owned());
@@ -185,6 +189,7 @@ impl Timelines {
             is_newest: false,
             later: Vec::new(),
             parallel: Vec::new(),
+            unreadable: Vec::new(),
             directory: directory.to_owned(),
         };
         let parallel = self.lineage.0.keys().filter(|id| {
@@ -201,6 +206,7 @@ impl Timelines {
         Recovery {
             later: later.map(|id| open(id)).collect(),
             parallel: parallel.into_iter().map(open).collect(),
+            unreadable: self.unreadable_after(chosen),
             ..open(chosen)
         }
     }

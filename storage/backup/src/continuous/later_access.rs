@@ -166,6 +166,9 @@ impl Recovery {
                 let doubt = format!("{left_out} later revocations do not fit into its list");
                 tenant.doubts.push(doubt);
             }
+            tenant.doubts.extend(self.unreadable.iter().map(|id| {
+                format!("the timeline {id} cannot be read, and may have later revocations")
+            }));
             newest.inspect(|auth| tenant.note_users(auth));
         }
         self.note_parallel_revocations(tenants).await;

@@ -19,6 +19,14 @@ impl Manifest {
         }
     }
 
+    /// The time up to which its history is that of its parent, in milliseconds since the epoch.
+    pub(crate) fn forked_ms(&self) -> u64 {
+        match self.restored_ms {
+            0 => self.began_ms(),
+            recorded => recorded,
+        }
+    }
+
     /// When it was written, in milliseconds since the epoch.
     pub fn end_ms(&self) -> u64 {
         unix_ms(self.time())
@@ -69,22 +77,15 @@ impl Lineage {
         found
     }
 
-    /// These timelines and all that continue one of them, in the order of their beginnings. Those
-    /// that began after `until_ms` are left out.
-    pub(crate) fn with_continuations<'a>(
-        &'a self,
-        mut ids: BTreeSet<&'a str>,
-        until_ms: u64,
-    ) -> Vec<&'a str> {
+    /// These timelines and all that continue one of them, in the order of their beginnings.
+    pub(crate) fn with_continuations<'a>(&'a self, mut ids: BTreeSet<&'a str>) -> Vec<&'a str> {
         while let Some((next, _)) = self.0.iter().find(|(id, it)| {
             let continues = |(parent, is_parallel): (&String, bool)| {
                 ids.contains(parent.as_str()) && !is_parallel
             };
             // A cluster that was restored from a file may not know its parent.
             let follows_one = || ids.iter().any(|id| self.0[*id].end_ms() < it.began_ms());
-            !ids.contains(id.as_str())
-                && it.began_ms() <= until_ms
-                && self.parent_of(id).map_or_else(follows_one, continues)
+            !ids.contains(id.as_str()) && self.parent_of(id).map_or_else(follows_one, continues)
         }) {
             ids.insert(next);
         }

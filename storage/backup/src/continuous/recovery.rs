@@ -67,6 +67,8 @@ pub struct Recovery {
     pub later: Vec<Recovery>,
     /// The timelines that other clusters have written beside it, or beside a later one.
     pub parallel: Vec<Recovery>,
+    /// The ids of the timelines that cannot be read, and may continue it.
+    pub unreadable: Vec<String>,
     /// For temporary files.
     pub(crate) directory: PathBuf,
 }

@@ -244,6 +244,14 @@ impl Timelines {
             && self.newer_old_backups().is_none()
     }
 
+    /// The timelines that have objects, cannot be read, and are not known to precede this one.
+    pub(crate) fn unreadable_after(&self, id: &str) -> Vec<String> {
+        let own = self.lineage.0.get_key_value(id).map(|(id, _)| id);
+        let others = self.unrelated_to(own).into_iter();
+        let unreadable = others.filter(|id| self.unreadable.contains_key(*id) && self.has(id));
+        unreadable.cloned().collect()
+    }
+
     fn has_parallel_ancestor(&self, id: &str) -> bool {
         let forks = self.lineage.forks(id);
         forks.iter().any(|(.., is_parallel)| *is_parallel)

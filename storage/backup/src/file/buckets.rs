@@ -38,6 +38,8 @@ pub(crate) const CLUSTER_ID: &str = "cluster";
 /// The UID and the name of the tenant, as text. Release 0.3.0 writes neither.
 pub(crate) const TENANT_UID: &str = "tenantUid";
 pub(crate) const TENANT_NAME: &str = "tenantName";
+/// Present if the cluster had a continuous backup, which has the later revocations.
+pub(crate) const ARCHIVED: &str = "archived";
 pub(crate) const OWNED_LEASES: &str = "ownedLeases";
 /// The current revision. There may be no row of it.
 pub(crate) const REVISION: &str = "revision";

@@ -8,7 +8,8 @@ use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::{
-    AlarmKind, RestoreError, Rollback, StoredTenant, TenantRecords, TenantUid, stored_level,
+    AlarmKind, RestoreError, Rollback, StoredTenant, TenantRecords, TenantUid, Timeline,
+    stored_level,
 };
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::level::first_release;
@@ -35,6 +36,8 @@ pub struct TenantLabel {
     pub uid: TenantUid,
     /// Its name when the file was written.
     pub name: String,
+    /// Whether its cluster had a continuous backup.
+    pub is_archived: bool,
 }
 
 impl TenantLabel {
@@ -98,9 +101,11 @@ pub(crate) fn write_excluding(
     }
     let records = TenantRecords::read(view, tenant)?;
     let level = stored_level(view)?;
+    let is_archived = Timeline::read(view)?.id != 0;
     let label = StoredTenant::record(view, tenant)?.map(|record| TenantLabel {
         uid: record.uid,
         name: record.name,
+        is_archived,
     });
     write_database(
         records,
@@ -151,9 +156,10 @@ pub(crate) fn write_database<E: From<io::Error>>(
     ];
     let mut own = Vec::from(own.map(|(key, n)| (key, n.to_be_bytes().to_vec())));
     own.push((buckets::RELEASE, first_release(origin.level).into()));
-    if let Some(TenantLabel { uid, name }) = label {
-        own.push((buckets::TENANT_UID, uid.to_string().into()));
-        own.push((buckets::TENANT_NAME, name.into()));
+    if let Some(label) = label {
+        own.push((buckets::TENANT_UID, label.uid.to_string().into()));
+        own.push((buckets::TENANT_NAME, label.name.into()));
+        own.extend(label.is_archived.then(|| (buckets::ARCHIVED, vec![1])));
     }
     file.add_all(buckets::HOLDFAST, own)?;
     let revision = records.revision;

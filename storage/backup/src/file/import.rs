@@ -95,6 +95,7 @@ fn label(own: &SmallBucket) -> Option<TenantLabel> {
     Some(TenantLabel {
         uid: holdfast_state::TenantUid::parse(text(buckets::TENANT_UID)?)?,
         name: text(buckets::TENANT_NAME)?.escape_debug().to_string(),
+        is_archived: own.contains_key(buckets::ARCHIVED.as_bytes()),
     })
 }
 
