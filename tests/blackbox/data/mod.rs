@@ -30,8 +30,6 @@ mod tenants;
 mod timeline_end;
 #[cfg(feature = "all")]
 mod unattended;
-#[cfg(feature = "all")]
-mod whole_state;
 
 use holdfast_harness::{
     Raw, ServerOptions, outcome, reference_etcd,

@@ -82,14 +82,19 @@ impl Archive {
         files
     }
 
+    /// The flags of a member that writes this archive.
+    pub(super) fn flags(&self) -> [String; 4] {
+        [
+            self.url(),
+            self.key(),
+            "--backup-interval=500ms".to_owned(),
+            format!("--sandbox-writable-paths={}", self.0.path("").display()),
+        ]
+    }
+
     pub(super) fn options(&self) -> ClusterOptions {
-        let folder = self.0.path("");
-        ClusterOptions::new()
-            .idle_neighbour()
-            .flag(self.url())
-            .flag(self.key())
-            .flag("--backup-interval=500ms")
-            .flag(format!("--sandbox-writable-paths={}", folder.display()))
+        let options = ClusterOptions::new().idle_neighbour();
+        self.flags().into_iter().fold(options, ClusterOptions::flag)
     }
 
     /// Waits until the archive has all earlier changes of all tenants.

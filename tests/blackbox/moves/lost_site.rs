@@ -154,15 +154,6 @@ fn uid_of(side: &Side, name: &str) -> String {
     words.find(is_uid).unwrap().to_owned()
 }
 
-async fn remove_acme(side: &Side) {
-    side.run(Tenant::Default, "tenant delete acme --force --grace=0s");
-    let is_gone = || !side.run(Tenant::Default, "tenant list").contains("acme");
-    eventually(PATIENCE, "acme is removed", || {
-        ready(is_gone().then_some(()))
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
 async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_restore() {
@@ -355,7 +346,7 @@ async fn a_moving_tenant_a_named_deleted_tenant_and_a_snapshot_file_arrive_suspe
         (&ca, &[&leaked]),
     )
     .await;
-    remove_acme(&target).await;
+    target.erase("acme").await;
 
     source.run(Tenant::Default, "tenant delete acme --force");
     succeeds(source.order(&format!("{} --hold --accept=backup", target.to()))).await;
@@ -430,7 +421,7 @@ async fn an_earlier_second_arrives_suspended_with_the_last_readable_cas_and_revo
     )
     .await;
     assert_eq!(root.range(get("k")).await.unwrap().kvs[0].value, "early");
-    remove_acme(&target).await;
+    target.erase("acme").await;
 
     archive.damage_tenant(&uid, intact);
     archive.damage_tenant_list(intact);
@@ -457,7 +448,7 @@ async fn an_earlier_second_shows_later_moves_and_deletions_and_refuses_a_name_th
     source.run(Tenant::Default, "tenant rename red retired");
     source.run(Tenant::Default, "tenant rename blue red");
     succeeds(source.order(&format!("{} --accept=backup", target.to()))).await;
-    remove_acme(&source).await;
+    source.erase("acme").await;
     archive.wait_current(&source).await;
     source.cluster.kill(0);
 
@@ -525,7 +516,7 @@ async fn only_the_newest_timeline_serves_at_once_and_an_earlier_one_gets_later_r
     let root = restore_suspended(&target, &earlier, reason, (&ca, &leaked)).await;
     let seen = root.revision().await;
     assert_leaked_is_refused(&target, 0, &leaked_second).await;
-    remove_acme(&target).await;
+    target.erase("acme").await;
 
     // An unrelated cluster takes over the archive, and has another tenant with the same name.
     let (older, ca) = (archive.timelines(), TestCa::new("unrelated").unwrap());

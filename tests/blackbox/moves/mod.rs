@@ -42,3 +42,5 @@ pub(crate) mod side;
 #[cfg(feature = "all")]
 mod target;
 mod traffic;
+#[cfg(feature = "all")]
+mod whole_state;

@@ -193,6 +193,18 @@ impl Side {
         eventually(PATIENCE, "the tenant is removed", is_gone).await;
     }
 
+    /// Deletes a tenant without a grace period, and waits until it is gone.
+    #[cfg(feature = "all")]
+    pub(crate) async fn erase(&self, name: &str) {
+        self.run(
+            Tenant::Default,
+            &format!("tenant delete {name} --force --grace=0s"),
+        );
+        let is_gone = || !self.run(Tenant::Default, "tenant list").contains(name);
+        let removed = || ready(is_gone().then_some(()));
+        eventually(PATIENCE, "the tenant is removed", removed).await;
+    }
+
     /// A file in the working directory of [`Self::ctl`].
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)

@@ -79,6 +79,7 @@ pub(crate) const SUITES: &[Suite] = &[
         parts: &[
             UpgradeScript("tests/endurance/run --preset=all"),
             Script("tests/endurance/run --preset=steady"),
+            FullSize(blackbox("moves::whole_state::")),
         ],
     },
     Suite {
@@ -92,7 +93,7 @@ pub(crate) const SUITES: &[Suite] = &[
             Script("tests/endurance/run --preset=small-disks"),
             Ignored(blackbox("cluster::verdicts::memory_ damage::kinds::")),
             FullSize(blackbox(
-                "data::point_in_time:: data::whole_state:: node::crash:: node::mutilation::",
+                "data::point_in_time:: node::crash:: node::mutilation::",
             )),
             Ignored(tests(
                 "holdfast-backup",
