@@ -72,19 +72,26 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
     Ok(decode(&read(path, bytes_max)?)?.into_owned())
 }
 
-/// Shortens each word that is too long for the name of a field. A parser's error repeats an unknown
-/// name, which is the secret itself if the file is a key or a token that is followed by a colon.
+/// Shortens each long word that has both cases or many digits, as no name of a field has. A
+/// parser's error repeats an unknown name, which may be a key or a token before a colon.
 pub fn without_long_words(text: &str) -> String {
-    const WORD_BYTES_MAX: usize = 15;
-    let parts = text.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    const SHOWN_BYTES_MAX: usize = 15;
+    const NAME_DIGITS_MAX: usize = 4;
+    let is_of_word = |c: char| c.is_ascii_alphanumeric() || "+/=_-.".contains(c);
     let shorten = |part: &str| {
-        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric());
-        if part.len() - rest.len() > WORD_BYTES_MAX {
+        let rest = part.trim_start_matches(is_of_word);
+        let word = &part.as_bytes()[..part.len() - rest.len()];
+        let count = |is_counted: fn(&u8) -> bool| word.iter().filter(|it| is_counted(it)).count();
+        let has_both_cases = count(u8::is_ascii_uppercase) > 0 && count(u8::is_ascii_lowercase) > 0;
+        let is_random = has_both_cases || count(u8::is_ascii_digit) > NAME_DIGITS_MAX;
+        if word.len() > SHOWN_BYTES_MAX && is_random {
             return format!("{}…{rest}", &part[..4]);
         }
         part.to_owned()
     };
-    parts.map(shorten).collect()
+    text.split_inclusive(|c| !is_of_word(c))
+        .map(shorten)
+        .collect()
 }
 
 #[cfg(test)]
