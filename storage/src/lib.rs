@@ -5,6 +5,7 @@
 //! names fjall and lsm-tree.
 
 pub mod backend;
+mod change;
 pub mod datadir;
 pub mod disk;
 pub mod keyring;
@@ -15,10 +16,13 @@ pub mod mvcc;
 pub mod planted;
 mod record_kind;
 pub mod snapshot;
+mod tombstones;
 mod types;
 
+pub use change::Change;
 pub use record_kind::{REQUESTED_QUARANTINE, RecordKind};
-pub use types::{Change, LogPosition, Revision, Row, TenantId};
+pub use tombstones::{SharedKey, Tombstones};
+pub use types::{LogPosition, Revision, Row, TenantId};
 
 /// CRC-32C of `bytes`, continued from `crc` (0 to begin).
 pub fn crc32c(crc: u32, bytes: &[u8]) -> u32 {

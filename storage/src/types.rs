@@ -80,6 +80,23 @@ pub struct Row {
     pub writer: u64,
 }
 
+impl Row {
+    /// The deletion of a key. It is charged to no writer. Otherwise one user's keys could fill the
+    /// quota of another user who deletes them.
+    pub fn tombstone(revision: Revision, key: Bytes) -> Row {
+        Row {
+            revision,
+            key,
+            value: Bytes::new(),
+            create_revision: 0,
+            version: 0,
+            lease: 0,
+            tombstone: true,
+            writer: 0,
+        }
+    }
+}
+
 /// Compares what clients see. The writer is left out: rows that are built from the index lack it.
 impl PartialEq for Row {
     fn eq(&self, other: &Row) -> bool {
@@ -110,23 +127,4 @@ pub struct LogPosition {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-}
-
-/// One change of the persisted state. The state machine stages them in log order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Write a row. Its revision must be above those of all earlier rows of its tenant.
-    PutRow(TenantId, Row),
-    /// Write rows, in revision order. For thousands, this saves copying them.
-    PutRows(TenantId, Vec<Row>),
-    /// Remove a row (compaction).
-    DropRow(TenantId, Revision),
-    /// Remove all rows of a tenant, which gets no further ones. The store then erases them from its
-    /// files, with all state records that were removed so far.
-    EraseTenant(TenantId),
-    /// Write a small state record (leases, alarms, compaction marks, membership) under a key of the
-    /// caller's choice.
-    PutMeta(Bytes, Bytes),
-    /// Remove a small state record.
-    DropMeta(Bytes),
 }

@@ -39,7 +39,9 @@ fn a_large_index_agrees_with_an_ordered_map() {
     for step in 0..120_000 {
         let key = key(sequence.next(20_000));
         if step % 3 == 2 {
-            let deleted = mvcc.begin().delete_range(KeySpan::point(&key));
+            let mut deleted = Vec::new();
+            mvcc.begin()
+                .delete_range(KeySpan::point(&key), |one| deleted.push(one));
             assert_eq!(
                 deleted
                     .first()
@@ -151,10 +153,10 @@ fn long_histories_agree_with_lists() {
         // Half of the changes are of one key.
         let key = key(sequence.next(40).saturating_sub(20));
         if step % 97 == 96 {
-            for deleted in mvcc.begin().delete_range(KeySpan::point(&key)) {
+            mvcc.begin().delete_range(KeySpan::point(&key), |deleted| {
                 let deletion = (deleted.revision.main, None);
                 versions.entry(key.clone()).or_default().push(deletion);
-            }
+            });
         } else {
             let lease = if step % 10 == 9 { i64::MAX - step } else { 0 };
             let main = mvcc.begin().put(&key, lease).revision.main;

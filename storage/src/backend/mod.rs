@@ -50,8 +50,9 @@ pub use scan::{RowHeaders, RowScan, StoreView};
 pub(crate) use record::decode as decode_record;
 pub(crate) use replace::IncomingGeneration;
 
+use crate::change::Change;
 use crate::keyring::{KeyOwner, Keyring};
-use crate::types::{Change, LogPosition, Revision, Row, TenantId};
+use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use cache::RowCache;
 use engine::Engine;

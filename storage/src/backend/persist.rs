@@ -69,12 +69,12 @@ impl<'a> Batch<'a> {
         runs.retain(|(tenant, _)| !batch.erased.contains(&tenant.owner()));
         runs.sort_by_key(|(tenant, _)| **tenant);
         for (&tenant, run) in runs {
-            let kept = run
-                .rows
-                .iter()
-                .filter(|row| batch.drops.binary_search(&(tenant, row.revision)).is_err());
-            batch.rows.extend(kept.map(|row| (tenant, row)));
+            batch.rows.extend(run.rows.iter().map(|row| (tenant, row)));
         }
+        let tombstones = group.iter().flat_map(|chunk| &chunk.tombstones);
+        let kept = tombstones.filter(|(tenant, _)| !batch.erased.contains(&tenant.owner()));
+        batch.tombstones = kept.map(|(tenant, all)| (*tenant, &**all)).collect();
+        batch.tombstones.sort_by_key(|(tenant, _)| *tenant);
         batch.position.index += u64::from(is_planted(Defect::AppliedAhead));
         batch
     }
@@ -200,7 +200,8 @@ impl Persister {
         written?;
         self.persisted = batch.position;
         update_cache(&batch, cache, self.writer.engine().generation());
-        Ok((count, batch.rows.len() + batch.drops.len()))
+        let tombstones: usize = batch.tombstones.iter().map(|(_, all)| all.count()).sum();
+        Ok((count, batch.rows.len() + tombstones + batch.drops.len()))
     }
 
     pub(super) fn checkpoint(&mut self) -> Result<LogPosition, PersistError> {

@@ -15,6 +15,7 @@ use crate::RecordKind;
 use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use holdfast_runtime::threads::CpuYielder;
+use itertools::Itertools;
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::Peekable,
@@ -25,15 +26,18 @@ use std::{
 /// The location of a row in the merge.
 pub(super) enum RowSource {
     Staged(Arc<Chunk>, usize),
+    Tombstone(Row),
     Persisted(Revision, Bytes),
 }
+
+type StagedRows = Box<dyn Iterator<Item = (Revision, RowSource)> + Send + Sync>;
 
 /// One tenant's rows between two revisions, in order.
 pub(super) struct MergedRows {
     tenant: TenantId,
     chunks: Vec<Arc<Chunk>>,
-    /// The staged rows in order: the revision, the index of the chunk, and the index in the chunk.
-    staged: Peekable<std::vec::IntoIter<(Revision, u32, u32)>>,
+    /// In revision order.
+    staged: Peekable<StagedRows>,
     persisted: RowIter,
     /// The next persisted row, read ahead.
     ahead: Option<(Revision, Bytes)>,
@@ -67,6 +71,22 @@ impl MergedRows {
         }
         order.sort_by_key(|&(revision, chunk, _)| (revision, std::cmp::Reverse(chunk)));
         order.dedup_by_key(|&mut (revision, _, _)| revision);
+        let chunks = capture.chunks.clone();
+        let rows = order.into_iter().map(move |(revision, chunk, at)| {
+            let chunk = chunks[chunk as usize].clone();
+            (revision, RowSource::Staged(chunk, at as usize))
+        });
+        let tombstones = capture
+            .chunks
+            .iter()
+            .flat_map(|it| it.tombstones_of(tenant));
+        let tombstones = Vec::from_iter(tombstones.cloned())
+            .into_iter()
+            .flat_map(move |all| {
+                let rows = all.positions(from, through_main).map(move |at| all.row(at));
+                rows.map(|row| (row.revision, RowSource::Tombstone(row)))
+            });
+        let staged: StagedRows = Box::new(rows.merge_by(tombstones, |a, b| a.0 <= b.0));
         let through = Revision {
             main: through_main,
             sub: u32::MAX,
@@ -74,7 +94,7 @@ impl MergedRows {
         MergedRows {
             tenant,
             chunks: capture.chunks,
-            staged: order.into_iter().peekable(),
+            staged: staged.peekable(),
             persisted: snapshot.rows(tenant, from, through),
             ahead: None,
             with_values: true,
@@ -99,28 +119,15 @@ impl MergedRows {
     fn step(&mut self) -> Result<Option<(Revision, RowSource)>, ReadError> {
         loop {
             self.read_ahead()?;
-            let staged = self.staged.peek().copied();
-            let (revision, found) = match (staged, &self.ahead) {
-                (None, None) => return Ok(None),
-                (Some((revision, chunk_index, row_index)), ahead)
-                    if ahead.as_ref().is_none_or(|(r, _)| revision <= *r) =>
-                {
-                    self.staged.next();
-                    if ahead.as_ref().is_some_and(|(r, _)| *r == revision) {
-                        self.ahead = None;
-                    }
-                    let Some(chunk) = self.chunks.get(chunk_index as usize) else {
-                        continue;
-                    };
-                    (
-                        revision,
-                        RowSource::Staged(Arc::clone(chunk), row_index as usize),
-                    )
-                }
-                _ => match self.ahead.take() {
-                    Some((revision, record)) => (revision, RowSource::Persisted(revision, record)),
-                    None => return Ok(None),
-                },
+            let ahead = self.ahead.as_ref().map(|(revision, _)| *revision);
+            let is_first = |(revision, _): &(Revision, _)| ahead.is_none_or(|it| *revision <= it);
+            let (revision, found) = if let Some(staged) = self.staged.next_if(is_first) {
+                self.ahead.take_if(|(revision, _)| *revision == staged.0);
+                staged
+            } else if let Some((revision, record)) = self.ahead.take() {
+                (revision, RowSource::Persisted(revision, record))
+            } else {
+                return Ok(None);
             };
             if !self.dropped(revision) {
                 return Ok(Some((revision, found)));
@@ -150,6 +157,7 @@ impl MergedRows {
                 .ok_or_else(|| {
                     Damage::of_row(self.tenant, revision, "it is missing in memory").into()
                 }),
+            Ok(Some((_, RowSource::Tombstone(row)))) => Ok(staged(&row)),
             Ok(Some((_, RowSource::Persisted(revision, record)))) => persisted(revision, &record)
                 .map_err(|reason| Damage::of_row(self.tenant, revision, reason).into()),
             Err(error) => Err(error),

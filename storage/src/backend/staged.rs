@@ -9,7 +9,9 @@
 //! contents that belong together, even while a snapshot is installed.
 
 use super::engine::{Engine, Snapshot};
-use crate::types::{Change, LogPosition, Revision, Row, TenantId};
+use crate::change::Change;
+use crate::tombstones::Tombstones;
+use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::{
@@ -37,6 +39,8 @@ const COPY_ROWS_MAX: usize = 64;
 pub(super) struct Chunk {
     pub(super) position: LogPosition,
     pub(super) rows: TenantMap<TenantRows>,
+    /// Further rows, each tenant's in revision order. Only a sealed chunk has any.
+    pub(super) tombstones: Vec<(TenantId, Arc<Tombstones>)>,
     pub(super) drops: HashSet<(TenantId, Revision)>,
     pub(super) erased: Vec<TenantId>,
     /// `None` removes the record.
@@ -115,6 +119,10 @@ impl Chunk {
                     added += rows.iter().map(row_bytes).sum::<usize>();
                     self.push_all(tenant, rows);
                 }
+                Change::PutTombstones(tenant, tombstones) => {
+                    added += tombstones.memory_bytes();
+                    self.tombstones.push((tenant, Arc::new(tombstones)));
+                }
                 Change::DropRow(tenant, revision) => {
                     added += DROP_OVERHEAD_BYTES;
                     self.drops.insert((tenant, revision));
@@ -184,10 +192,15 @@ impl Chunk {
         if self.drops(tenant, revision) {
             return Lookup::Dropped;
         }
-        match self.rows.get(&tenant).and_then(|t| t.locate(revision)) {
-            Some(row) => Lookup::Found(row.clone()),
-            None => Lookup::Absent,
-        }
+        let row = self.rows.get(&tenant).and_then(|t| t.locate(revision));
+        let tombstone = || self.tombstones_of(tenant).find_map(|it| it.find(revision));
+        let found = row.cloned().or_else(tombstone);
+        found.map_or(Lookup::Absent, Lookup::Found)
+    }
+
+    pub(super) fn tombstones_of(&self, tenant: TenantId) -> impl Iterator<Item = &Arc<Tombstones>> {
+        let own = self.tombstones.iter().filter(move |(id, _)| *id == tenant);
+        own.map(|(_, tombstones)| tombstones)
     }
 
     /// The rows of `tenant` from `from` through transaction `through_main`.
@@ -283,7 +296,8 @@ impl StagedChanges {
 
     /// `position` is `None` for a command from a backlog, which does not advance the log position.
     pub(super) fn stage(&self, position: Option<LogPosition>, changes: Vec<Change>) {
-        let has_many_rows = |change: &Change| matches!(change, Change::PutRows(..));
+        let has_many_rows =
+            |change: &Change| matches!(change, Change::PutRows(..) | Change::PutTombstones(..));
         if changes.len() > CHANGES_UNDER_LOCK_MAX || changes.iter().any(has_many_rows) {
             return self.stage_many(position, changes);
         }
@@ -438,7 +452,9 @@ impl StagedChanges {
         through_main: i64,
     ) -> (StagedSnapshot, Snapshot) {
         let is_relevant = |chunk: &Chunk| {
-            !chunk.range(tenant, from, through_main).is_empty() || chunk.has_drops()
+            !chunk.range(tenant, from, through_main).is_empty()
+                || chunk.has_drops()
+                || chunk.tombstones_of(tenant).next().is_some()
         };
         {
             let state = self.state.read();

@@ -91,7 +91,7 @@ impl Subtree {
         &mut self,
         window: Range<usize>,
         next: &mut Revision,
-        deleted: &mut Vec<Deleted>,
+        deleted: &mut dyn FnMut(Deleted),
     ) {
         if window.is_empty() || self.sum.live == 0 {
             return;
@@ -127,7 +127,7 @@ impl Subtree {
         &mut self,
         mut keys: &[Bytes],
         next: &mut Revision,
-        deleted: &mut Vec<Deleted>,
+        deleted: &mut dyn FnMut(Deleted),
     ) {
         match &mut self.node {
             Node::Leaf(leaf) => {
@@ -160,15 +160,15 @@ impl Leaf {
         at: usize,
         sum: &mut Summary,
         next: &mut Revision,
-        deleted: &mut Vec<Deleted>,
+        deleted: &mut dyn FnMut(Deleted),
     ) {
         let Some(previous) = self.entries.current(at).if_live() else {
             return;
         };
         let tombstone = Version::tombstone(*next);
         let garbage_at = self.entries.supersede(at, &previous, &tombstone);
-        deleted.push(Deleted {
-            key: self.keys.to_bytes(at),
+        deleted(Deleted {
+            key: self.keys.shared(at),
             revision: *next,
             previous,
         });

@@ -1,13 +1,13 @@
 //! The keys of one tree node, packed into one buffer.
 //!
 //! There is no allocation, pointer or reference count per key. This takes 30 bytes less than a
-//! shared slice for each key. A search touches only a few neighbouring cache lines, and copying a
-//! node for a snapshot is a copy of bytes.
+//! shared slice for each key. A search touches only a few neighbouring cache lines. The copies of a
+//! node share the buffer until one of them gains or loses a key, so a delete copies no keys.
 
 use super::history::size_class;
 use super::node::{INNER_MAX, LEAF_MAX};
 use super::prune::UNDERFULL_DIVISOR;
-use bytes::Bytes;
+use crate::tombstones::SharedKey;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ pub(super) struct Keys {
     /// Where each key ends in `bytes`. A long key is empty here. Stored inline, because a search
     /// would otherwise wait for one more cache line.
     ends: [u16; CAPACITY],
-    bytes: Vec<u8>,
+    /// The keys, and then unused room.
+    bytes: Arc<[u8]>,
     /// Long keys with their positions, ascending.
     long: Vec<(u16, Arc<[u8]>)>,
 }
@@ -42,7 +43,7 @@ impl Default for Keys {
         Keys {
             len: 0,
             ends: [0; CAPACITY],
-            bytes: Vec::new(),
+            bytes: Arc::default(),
             long: Vec::new(),
         }
     }
@@ -61,13 +62,19 @@ impl Keys {
         }
     }
 
-    /// The key as a value of its own. A long key is shared: copying those of a large delete would
-    /// take longer than deleting them.
-    pub(super) fn to_bytes(&self, position: usize) -> Bytes {
-        match self.long_at(position) {
-            Some(key) => Bytes::from_owner(Arc::clone(key)),
-            None => Bytes::copy_from_slice(&self.bytes[self.packed(position)]),
+    pub(super) fn shared(&self, position: usize) -> SharedKey {
+        if let Some(key) = self.long_at(position) {
+            return SharedKey::whole(key.clone());
         }
+        SharedKey {
+            buffer: self.bytes.clone(),
+            range: self.start(position) as u32..self.ends[position].into(),
+        }
+    }
+
+    /// The part of the buffer that has keys.
+    fn used(&self) -> &[u8] {
+        &self.bytes[..self.start(self.len)]
     }
 
     #[inline]
@@ -93,7 +100,7 @@ impl Keys {
     /// The position of `key`, or the position at which it would be inserted.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         preload(&self.ends);
-        preload(&self.bytes);
+        preload(self.used());
         let (mut low, mut high) = (0, self.len);
         while low < high {
             let middle = low.midpoint(high);
@@ -113,12 +120,14 @@ impl Keys {
             key
         };
         let start = self.start(position);
-        let len = self.bytes.len() + packed.len();
-        if len > self.bytes.capacity() {
-            // Doubling would waste a quarter of the buffer on average.
-            self.bytes.reserve_exact(size_class(len) - self.bytes.len());
+        let used = self.start(self.len);
+        match Arc::get_mut(&mut self.bytes).filter(|bytes| used + packed.len() <= bytes.len()) {
+            Some(bytes) => {
+                bytes.copy_within(start..used, start + packed.len());
+                bytes[start..][..packed.len()].copy_from_slice(packed);
+            }
+            None => self.bytes = joined(&[&self.bytes[..start], packed, &self.bytes[start..used]]),
         }
-        self.bytes.splice(start..start, packed.iter().copied());
         self.ends.copy_within(position..self.len, position + 1);
         self.len += 1;
         self.ends[position] = start as u16;
@@ -144,12 +153,13 @@ impl Keys {
 
     pub(super) fn remove(&mut self, position: usize) {
         let packed = self.packed(position);
+        let rest = packed.end..self.start(self.len);
+        Arc::make_mut(&mut self.bytes).copy_within(rest, packed.start);
         self.ends.copy_within(position + 1..self.len, position);
         self.len -= 1;
         for end in &mut self.ends[position..self.len] {
             *end -= packed.len() as u16;
         }
-        self.bytes.drain(packed);
         self.long
             .retain(|(other, _)| usize::from(*other) != position);
         for (other, _) in &mut self.long {
@@ -169,7 +179,7 @@ impl Keys {
         for (end, ours) in right.ends.iter_mut().zip(&self.ends[position..self.len]) {
             *end = ours - start as u16;
         }
-        right.bytes = self.bytes.split_off(start);
+        right.bytes = joined(&[&self.used()[start..]]);
         right.long = self.long.split_off(
             self.long
                 .partition_point(|(other, _)| usize::from(*other) < position),
@@ -178,13 +188,14 @@ impl Keys {
             *other -= position as u16;
         }
         self.len = position;
-        self.bytes.shrink_to(size_class(start));
+        self.bytes = joined(&[self.used()]);
         right
     }
 
     /// Moves all keys of `other`, which follow these, to the end.
     pub(super) fn append(&mut self, other: &mut Keys) {
-        let (base, count) = (self.bytes.len() as u16, self.len as u16);
+        let (base, count) = (self.used().len() as u16, self.len as u16);
+        self.bytes = joined(&[self.used(), other.used()]);
         for (end, theirs) in self.ends[self.len..]
             .iter_mut()
             .zip(&other.ends[..other.len])
@@ -193,7 +204,6 @@ impl Keys {
         }
         self.len += other.len;
         other.len = 0;
-        self.bytes.append(&mut other.bytes);
         self.long.extend(
             other
                 .long
@@ -201,6 +211,22 @@ impl Keys {
                 .map(|(position, key)| (count + position, key)),
         );
     }
+}
+
+/// A buffer that begins with these parts, and fills a size class of the allocator. Doubling would
+/// waste a quarter of it on average.
+fn joined(parts: &[&[u8]]) -> Arc<[u8]> {
+    const COUNTERS_BYTES: usize = 2 * size_of::<usize>();
+    let used: usize = parts.iter().map(|part| part.len()).sum();
+    let length = size_class(COUNTERS_BYTES + used) - COUNTERS_BYTES;
+    let mut buffer: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+    let mut rest = Arc::make_mut(&mut buffer);
+    for part in parts {
+        let (head, tail) = rest.split_at_mut(part.len());
+        head.copy_from_slice(part);
+        rest = tail;
+    }
+    buffer
 }
 
 /// Reads one item of each cache line, unless there are very many. The processor then fetches all

@@ -5,7 +5,7 @@ use super::range::Range;
 use super::restore::RowHeader;
 use super::version::Version;
 use super::view::{KeySpan, View};
-use crate::Revision;
+use crate::{Revision, SharedKey};
 use bytes::Bytes;
 use std::ops::Bound;
 
@@ -27,8 +27,8 @@ pub struct Put {
 /// A key that was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// A copy of the key.
-    pub key: Bytes,
+    /// The key.
+    pub key: SharedKey,
     /// The revision of the deletion: the key of the tombstone's row.
     pub revision: Revision,
     /// The version that was deleted.
@@ -99,34 +99,31 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// Deletes all existing keys of a span, in key order. Changes nothing if there are none.
-    pub fn delete_range(&mut self, span: KeySpan<'_>) -> Vec<Deleted> {
+    /// Deletes all existing keys of a span, in key order, and passes each to `deleted`. Changes
+    /// nothing if there are none.
+    pub fn delete_range(&mut self, span: KeySpan<'_>, mut deleted: impl FnMut(Deleted)) {
         if let (Bound::Included(key), Bound::Included(end)) = (span.start, span.end)
             && key == end
         {
-            return self.delete(key).into_iter().collect();
+            return self.delete(key).into_iter().for_each(deleted);
         }
-        let root = &mut self.mvcc.root;
-        let ranks = span.ranks(root);
-        let count = root.count(ranks.clone(), i64::MAX);
-        let mut deleted = Vec::with_capacity(count);
-        if count > 0 {
-            root.delete(ranks, &mut self.next, &mut deleted);
-            self.mvcc.superseded += count;
-            self.mvcc.revision = self.next.main;
-        }
-        deleted
+        let (first, ranks) = (self.next, span.ranks(&self.mvcc.root));
+        self.mvcc.root.delete(ranks, &mut self.next, &mut deleted);
+        self.count_deletions_since(first);
     }
 
-    /// Deletes the existing ones of these keys, which must be ascending, in one pass.
-    pub fn delete_keys(&mut self, keys: &[Bytes]) -> Vec<Deleted> {
-        let mut deleted = Vec::with_capacity(keys.len());
+    /// Like [`WriteTxn::delete_range`], for these keys, which must be ascending.
+    pub fn delete_keys(&mut self, keys: &[Bytes], mut deleted: impl FnMut(Deleted)) {
+        let first = self.next;
         (self.mvcc.root).delete_keys(keys, &mut self.next, &mut deleted);
-        if !deleted.is_empty() {
-            self.mvcc.superseded += deleted.len();
+        self.count_deletions_since(first);
+    }
+
+    fn count_deletions_since(&mut self, first: Revision) {
+        if self.next > first {
+            self.mvcc.superseded += (self.next.sub - first.sub) as usize;
             self.mvcc.revision = self.next.main;
         }
-        deleted
     }
 
     /// Deletes one key. This is faster than deleting a span, because it computes no ranks and
@@ -139,7 +136,7 @@ impl<'a> WriteTxn<'a> {
         self.next.sub += 1;
         self.mvcc.revision = revision.main;
         Some(Deleted {
-            key: Bytes::copy_from_slice(key),
+            key: SharedKey::whole(key.into()),
             revision,
             previous,
         })

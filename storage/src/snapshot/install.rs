@@ -6,7 +6,8 @@ use crate::{
         IncomingGeneration, IncomingStore, OpenError, PersistError, ReplaceError, Store,
         StoreOptions,
     },
-    types::{Change, LogPosition, Row, TenantId},
+    change::Change,
+    types::{LogPosition, Row, TenantId},
 };
 use std::path::Path;
 

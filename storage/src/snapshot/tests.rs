@@ -3,7 +3,8 @@
 use super::*;
 use crate::{
     backend::{Store, StoreOptions, StoreView, encode_record},
-    types::{Change, LogPosition, Revision, Row, TenantId},
+    change::Change,
+    types::{LogPosition, Revision, Row, TenantId},
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use std::{convert::Infallible, fs, path::Path};

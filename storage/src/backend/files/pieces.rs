@@ -11,6 +11,7 @@ use super::{
 };
 use crate::backend::{StoreOptions, anchor::real_path, batch::Batch, errors::PersistError};
 use holdfast_runtime::threads::CpuYielder;
+use itertools::Itertools;
 use std::ops::Range;
 
 /// An upper bound on what a row takes in its two files, besides its key and value.
@@ -31,7 +32,7 @@ impl FileWriter {
         batch: &Batch<'_>,
         options: &StoreOptions,
     ) -> Result<Vec<SegmentAppend>, PersistError> {
-        if batch.rows.is_empty() {
+        if batch.rows().next().is_none() {
             return Ok(Vec::new());
         }
         let (total_bytes, ballast_bytes) = (self.total_bytes, self.ballast.bytes());
@@ -63,7 +64,7 @@ impl FileWriter {
         batch: &Batch<'_>,
         options: &StoreOptions,
     ) -> Result<(), PersistError> {
-        let rows = batch.rows.iter();
+        let rows = batch.rows();
         let bytes_max: usize = rows
             .map(|(_, row)| ROW_OVERHEAD_BYTES_MAX + 2 * row.key.len() + row.value.len())
             .sum();
@@ -108,15 +109,15 @@ impl FileWriter {
     ) -> Result<(), PersistError> {
         let (mut piece, mut piece_bytes) = (Vec::new(), 0);
         let (segment_bytes, mut yielder) = (self.segment_bytes, CpuYielder::default());
-        for rows in batch.rows.chunk_by(|a, b| a.0 == b.0) {
-            let tenant = rows[0].0;
+        for (tenant, rows) in &batch.rows().chunk_by(|(tenant, _)| *tenant) {
             // The rows continue the tenant's last segment, unless that is full.
             let tail = self.engine.contents.read().segments(tenant).last().cloned();
             let mut last = tail.as_ref().and_then(Segment::last);
             let mut open = tail
                 .map(|tail| SegmentAppend::to(&tail, self.keyring()))
                 .filter(|open| !open.is_full(segment_bytes));
-            for (count, (_, row)) in (1..).zip(rows) {
+            let mut rows = rows.peekable();
+            while let Some((_, row)) = rows.next() {
                 if last.replace(row.revision) >= Some(row.revision) {
                     return Err(self.stop("a tenant's rows are not in revision order"));
                 }
@@ -127,8 +128,8 @@ impl FileWriter {
                 let append = open.get_or_insert_with(|| {
                     SegmentAppend::to(&self.new_segment(tenant), self.keyring())
                 });
-                append.push(row).map_err(|reason| self.stop(reason))?;
-                if count == rows.len() || append.is_full(segment_bytes) {
+                append.push(&row).map_err(|reason| self.stop(reason))?;
+                if rows.peek().is_none() || append.is_full(segment_bytes) {
                     append.end_block().map_err(|reason| self.stop(reason))?;
                     piece_bytes += append.bytes();
                     piece.extend(open.take());

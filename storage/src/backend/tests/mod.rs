@@ -10,6 +10,7 @@ mod reclaiming;
 mod repair;
 mod replacing;
 mod threads;
+mod tombstones;
 
 use super::*;
 use crate::memory_store::MemoryStore;

@@ -31,7 +31,7 @@ fn the_first_write_gets_revision_two() {
         (txn.revision(), txn.next_revision()),
         (1, Revision::first(2))
     );
-    assert!(txn.delete_range(KeySpan::ALL).is_empty());
+    txn.delete_range(KeySpan::ALL, |deleted| panic!("{deleted:?}"));
     assert_eq!(txn.revision(), 1, "deleting nothing changes nothing");
     let put = txn.put(b"a", 7);
     assert_eq!(
@@ -44,7 +44,8 @@ fn the_first_write_gets_revision_two() {
         Some(7),
         "a transaction sees its own writes"
     );
-    let deleted = txn.delete_range(KeySpan::point(b"a"));
+    let mut deleted = Vec::new();
+    txn.delete_range(KeySpan::point(b"a"), |one| deleted.push(one));
     assert_eq!(deleted[0].revision, Revision { main: 2, sub: 1 });
     assert_eq!(txn.range(KeySpan::ALL).count(), 0);
     assert_eq!(txn.finish(), 2);
@@ -137,7 +138,7 @@ fn compaction_goes_forward_only() {
 #[test]
 fn a_tombstone_at_the_mark_stays_until_the_next_compaction() {
     let mut mvcc = mvcc(&["a"]);
-    mvcc.begin().delete_range(KeySpan::ALL);
+    mvcc.begin().delete_range(KeySpan::ALL, drop);
     mvcc.begin().put(b"b", 0);
     mvcc.compact(3).unwrap();
     assert_eq!(
@@ -232,7 +233,7 @@ fn pruning_keeps_a_deep_tree_in_order() {
             let start = round * 1_361 * seed % KEYS;
             let end = (start + round * 11 % 300).min(KEYS);
             mvcc.begin()
-                .delete_range(KeySpan::between(&key(start), &key(end)));
+                .delete_range(KeySpan::between(&key(start), &key(end)), drop);
             is_live[start..end].fill(false);
             // Some keys return, so that nodes grow again between the merges.
             for number in (start..end).step_by(5).filter(|_| round % 3 == 0) {

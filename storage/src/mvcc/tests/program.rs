@@ -135,15 +135,17 @@ impl Run {
                 }
                 Write::Delete(span) => {
                     let expected = self.model.range(span, i64::MAX);
-                    let deleted = txn.delete_range(span.borrow());
+                    let mut deleted = Vec::new();
+                    txn.delete_range(span.borrow(), |one| deleted.push(one));
                     check_deleted(&mut self.model, &mut self.rows, next, deleted, &expected);
                 }
                 Write::DeleteKeys(numbers) => {
                     let keys = BTreeSet::from_iter(numbers.iter().copied().map(key));
                     let current = |key: &Vec<u8>| Some((key.clone(), self.model.current(key)?));
                     let expected: Vec<_> = keys.iter().filter_map(current).collect();
-                    let deleted =
-                        txn.delete_keys(&Vec::from_iter(keys.into_iter().map(Into::into)));
+                    let (keys, mut deleted) =
+                        (Vec::from_iter(keys.into_iter().map(Into::into)), Vec::new());
+                    txn.delete_keys(&keys, |one| deleted.push(one));
                     check_deleted(&mut self.model, &mut self.rows, next, deleted, &expected);
                 }
             }

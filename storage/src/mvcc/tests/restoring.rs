@@ -140,9 +140,9 @@ fn long_histories_are_restored_unchanged() {
         let key =
             [b"hot", b"hit", b"hat"][usize::from(round % 3 != 0) + usize::from(round % 50 == 7)];
         if round % 41 == 40 {
-            for deleted in mvcc.begin().delete_range(KeySpan::point(key)) {
+            mvcc.begin().delete_range(KeySpan::point(key), |deleted| {
                 rows.push(tombstone(deleted.revision.main, key));
-            }
+            });
         } else {
             let lease = [0, 0, 0, round, i64::MAX - round][usize::from(round as u8 % 5)];
             let written = mvcc.begin().put(key, lease);

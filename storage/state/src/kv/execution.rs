@@ -13,8 +13,11 @@ use bytes::Bytes;
 use holdfast_storage::backend::Store;
 use holdfast_storage::lease::LeaseTable;
 use holdfast_storage::mvcc::{Deleted, WriteTxn};
-use holdfast_storage::{Revision, Row, TenantId};
+use holdfast_storage::{Revision, Row, TenantId, Tombstones};
 use parking_lot::{Mutex, MutexGuard};
+
+/// Without watchers, a command's deletions become [`Tombstones`] once it has this many rows.
+const ROWS_BEFORE_TOMBSTONES: u32 = 1_024;
 
 /// Access to the lease table during a transaction. A short transaction holds the lock throughout. A
 /// long one locks for each access, so that renewals are not blocked.
@@ -52,6 +55,8 @@ pub(crate) struct TxnExecution<'a, 'l> {
     pub(crate) store: &'a Store,
     pub(crate) tenant: TenantId,
     pub(crate) rows: &'a mut Vec<Row>,
+    /// Further rows. The transaction never reads them.
+    pub(crate) tombstones: Vec<Tombstones>,
     /// Collected only if the tenant has watch streams.
     pub(crate) events: Option<&'a mut Vec<Event>>,
     pub(crate) leases: &'a mut Leases<'l>,
@@ -225,53 +230,31 @@ impl TxnExecution<'_, '_> {
     }
 
     pub(crate) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteResponse, Refusal> {
-        let deleted = self.txn.delete_range(read::span(&delete.keys));
-        let mut previous = Vec::new();
-        if delete.previous && !self.is_response_omitted {
-            let revisions = deleted.iter().map(|item| item.previous.modified);
-            let read = self.returned_rows(revisions.collect());
-            previous = self.or_omit(read)?;
-        }
-        let count = deleted.len() as u64;
-        for item in deleted.iter().filter(|item| item.previous.lease != 0) {
-            self.leases.detach(item.previous.lease, &item.key);
-        }
-        self.write_tombstones(deleted);
+        let returns_rows = delete.previous && !self.is_response_omitted;
+        let (mut count, mut revisions) = (0, Vec::new());
+        self.txn.delete_range(read::span(&delete.keys), |item| {
+            count += 1;
+            if returns_rows {
+                revisions.push(item.previous.modified);
+            }
+            if item.previous.lease != 0 {
+                self.leases.detach(item.previous.lease, &item.key);
+            }
+            write_tombstone(item, self.rows, &mut self.tombstones, &mut self.events);
+        });
+        let previous = self.returned_rows(revisions);
         Ok(DeleteResponse {
+            previous: self.or_omit(previous)?,
             revision: self.txn.revision(),
             deleted: count,
-            previous,
         })
     }
 
     /// Deletes the keys of a lease that was revoked. They must be ascending.
     pub(crate) fn delete_revoked(&mut self, keys: &[Bytes]) {
-        let deleted = self.txn.delete_keys(keys);
-        self.write_tombstones(deleted);
-    }
-
-    fn write_tombstones(&mut self, deleted: Vec<Deleted>) {
-        self.rows.reserve(deleted.len());
-        if let Some(events) = &mut self.events {
-            events.reserve(deleted.len());
-        }
-        for item in deleted {
-            self.write(
-                Row {
-                    revision: item.revision,
-                    key: item.key,
-                    value: Bytes::new(),
-                    create_revision: 0,
-                    version: 0,
-                    lease: 0,
-                    tombstone: true,
-                    // A tombstone is charged to no user. Otherwise one user's keys could fill the
-                    // quota of another user who deletes them.
-                    writer: 0,
-                },
-                Some(item.previous.modified),
-            );
-        }
+        self.txn.delete_keys(keys, |item| {
+            write_tombstone(item, self.rows, &mut self.tombstones, &mut self.events);
+        });
     }
 
     /// Adds a row of another store, which [`holdfast_storage::mvcc::ImportCheck`] has accepted.
@@ -297,4 +280,23 @@ impl TxnExecution<'_, '_> {
         }
         self.rows.push(row);
     }
+}
+
+fn write_tombstone(
+    item: Deleted,
+    rows: &mut Vec<Row>,
+    tombstones: &mut Vec<Tombstones>,
+    events: &mut Option<&mut Vec<Event>>,
+) {
+    if events.is_none() && item.revision.sub >= ROWS_BEFORE_TOMBSTONES {
+        return Tombstones::push(tombstones, item.revision, item.key);
+    }
+    let row = Row::tombstone(item.revision, item.key.into_bytes());
+    if let Some(events) = events {
+        events.push(Event {
+            row: row.clone(),
+            replaced: Some(item.previous.modified),
+        });
+    }
+    rows.push(row);
 }

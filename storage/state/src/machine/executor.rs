@@ -4,7 +4,9 @@ use super::queued::{PlatformContext, QueuedCommand};
 use super::{checks, cost};
 use crate::command::{Command, DecodeError};
 use crate::group_state::Tenants;
-use crate::kv::bounds::{KEPT_BYTES_MAX, RESPONSE_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
+use crate::kv::bounds::{
+    KEPT_BYTES_MAX, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUES_BYTES_MAX, row_bytes,
+};
 use crate::kv::execution::{Leases, TxnExecution};
 use crate::kv::read::ResponseLimit;
 use crate::kv::read_cost::{CountedKeys, VISITS_PER_COST, check_visits};
@@ -237,7 +239,7 @@ impl Executor {
     /// The changes for the store.
     pub(super) fn take_changes(&mut self, touched: &[Arc<Tenant>]) -> Vec<Change> {
         let mut changes = std::mem::take(&mut self.changes);
-        let skipped = self.skipped_revisions();
+        let (skipped, deleted) = (self.skipped_revisions(), tombstone_bytes(&changes));
         for tenant in touched {
             let Some(rows) = self.rows.get_mut(&tenant.id) else {
                 continue;
@@ -249,7 +251,9 @@ impl Executor {
                 ));
             }
             let bytes: u64 = rows.iter().map(row_bytes).sum();
-            tenant.space.add(rows, bytes);
+            tenant
+                .space
+                .add(rows, bytes + deleted.get(&tenant.id).unwrap_or(&0));
             if rows.len() > COPIED_ROWS_MAX || (self.copy.is_some() && bytes > BULK_BYTES_MIN) {
                 changes.push(Change::PutRows(tenant.id, std::mem::take(rows)));
             } else {
@@ -396,6 +400,7 @@ impl Executor {
             store: &self.tenants.store,
             tenant: tenant.id,
             rows,
+            tombstones: Vec::new(),
             events: watched.then_some(&mut events),
             leases: &mut leases,
             limit: ResponseLimit::new(RESPONSE_BYTES_MAX),
@@ -435,6 +440,11 @@ impl Executor {
             + cost::of_rows_read(&execution.limit)
             + execution.kept_bytes / cost::READ_BYTES_PER_COST
             + (execution.deferred_rows + execution.index_only_rows) / VISITS_PER_COST;
+        for tombstones in execution.tombstones {
+            self.command_cost += tombstones.count() as u64;
+            self.changes
+                .push(Change::PutTombstones(tenant.id, tombstones));
+        }
         let main = execution.txn.finish();
         if main > before && !events.is_empty() && !matches!(outcome, Err(Refusal::Damaged(_))) {
             self.transactions.push(Transaction {
@@ -484,6 +494,18 @@ impl Executor {
             revision: self.revision(tenant),
         }
     }
+}
+
+/// The logical size of the rows in [`Change::PutTombstones`], by tenant.
+fn tombstone_bytes(changes: &[Change]) -> BTreeMap<TenantId, u64> {
+    let mut bytes = BTreeMap::new();
+    for change in changes {
+        if let Change::PutTombstones(tenant, all) = change {
+            let size = all.count() as u64 * ROW_OVERHEAD_BYTES + all.key_bytes() as u64;
+            *bytes.entry(*tenant).or_default() += size;
+        }
+    }
+    bytes
 }
 
 /// The id of the user whose quota a caller's rows are charged to.

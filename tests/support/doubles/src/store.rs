@@ -456,9 +456,8 @@ impl ExternalEngine for MemoryEngine {
 
     fn write(&self, batch: &Batch<'_>) -> Result<(), PersistError> {
         let mut rows: Vec<_> = batch
-            .rows
-            .iter()
-            .map(|(tenant, row)| ((*tenant, row.revision), Some(encode_record(row))))
+            .rows()
+            .map(|(tenant, row)| ((tenant, row.revision), Some(encode_record(&row))))
             .collect();
         rows.extend(batch.drops.iter().map(|key| (*key, None)));
         for tenant in batch.erased.iter().flat_map(|tenant| tenant.with_staging()) {
