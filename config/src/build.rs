@@ -1,6 +1,7 @@
 //! Converts the effective settings to the typed configuration.
 
 use crate::allowed::allowed;
+use crate::memory::MemoryLimit;
 use crate::origin::Origin;
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -62,6 +63,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         max_pending_handshakes: settings.number(Key::MaxPendingHandshakes)?,
         max_watches_per_stream: settings.number(Key::MaxWatchesPerStream)?,
         max_leases: settings.number(Key::MaxLeases)?,
+        memory_limit: MemoryLimit::new(settings.number(Key::MemoryLimitBytes)?),
         memory_budget_bytes: settings.number(Key::MemoryBudgetBytes)?,
         value_cache_bytes: settings.number(Key::ValueCacheBytes)?,
         value_cache_max_bytes: settings.number(Key::ValueCacheMaxBytes)?,

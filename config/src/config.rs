@@ -65,6 +65,8 @@ pub struct Config {
     pub max_watches_per_stream: usize,
     /// Maximum leases of all tenants together.
     pub max_leases: usize,
+    /// The memory that the member may use.
+    pub memory_limit: crate::memory::MemoryLimit,
     /// Maximum memory in bytes for all responses to large range requests.
     pub memory_budget_bytes: u64,
     /// Size in bytes of the cache for recently used values.

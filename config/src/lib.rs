@@ -14,8 +14,8 @@
 //! typed [`Config`] with `bootstrap`, `discovery_service`, `security`, `issuer`, `audit`, `log` and
 //! `profile`. `validate` checks combinations of settings. [`Config::check_founding`] and
 //! [`Config::check_bootstrap`] check what applies only to a new data directory. `image` has the
-//! defaults of the container image. `cgroup` lowers the defaults for memory. `removed` lists the
-//! settings that only earlier releases had.
+//! defaults of the container image. `memory` divides the memory limit, which `cgroup` may find.
+//! `removed` lists the settings that only earlier releases had.
 
 mod allowed;
 mod audit;
@@ -39,6 +39,7 @@ mod image;
 mod issuer;
 mod key_source;
 mod log;
+mod memory;
 mod origin;
 mod print;
 mod profile;
@@ -69,6 +70,7 @@ pub use help::{Help, SettingReference, settings_reference};
 pub use holdfast_runtime::logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use issuer::OidcConfig;
 pub use key_source::{KeySource, KeySourceError, TransitKey};
+pub use memory::MemoryLimit;
 pub use origin::Origin;
 pub use profile::Profile;
 pub use profile_settings::ProfileSettings;
@@ -109,7 +111,7 @@ pub enum Outcome {
 /// * `environment` — all variables (`std::env::vars_os()`). Only `ETCD_*` and `HOLDFAST_*` are
 ///   read, and in the container image `ALLOW_NONE_AUTHENTICATION`.
 /// * `read_file` — reads the files given by `--config-file` and `--env-file`, those of the
-///   container image, and those with the memory limit of the process's cgroup.
+///   container image, and those with the memory of the machine and the process's cgroup.
 ///
 /// # Errors
 ///
@@ -169,7 +171,7 @@ pub fn load(
         image.apply(&mut settings, is_bare, &read_file)?;
     }
     environment::refuse_wrong_prefix(&with_wrong_prefix, &settings)?;
-    cgroup::lower_defaults(&mut settings, &read_file)?;
+    memory::lower_defaults(&mut settings, &read_file)?;
 
     let print = command_line::switch(&flags, Key::PrintConfig)?;
     let config = build::config(settings)?;

@@ -16,8 +16,8 @@ pub enum Origin {
     NameEtcd,
     /// A default of the container image, for a program started under the name `etcd`.
     Image,
-    /// A default that fits the memory limit of the process's cgroup.
-    Cgroup,
+    /// A default that fits the memory limit.
+    MemoryLimit,
     /// The configuration file.
     File {
         /// The file.
@@ -40,7 +40,7 @@ impl Origin {
             | Self::ProfileStrict
             | Self::NameEtcd
             | Self::Image
-            | Self::Cgroup => 0,
+            | Self::MemoryLimit => 0,
             Self::File { .. } => 1,
             Self::Environment(_) => 2,
             Self::Flag(_) => 3,
@@ -56,7 +56,7 @@ impl fmt::Display for Origin {
             Self::ProfileStrict => f.write_str("default of profile strict"),
             Self::NameEtcd => f.write_str("started as etcd"),
             Self::Image => f.write_str("default of the image"),
-            Self::Cgroup => f.write_str("default for the cgroup's memory limit"),
+            Self::MemoryLimit => f.write_str("default for the memory limit"),
             Self::File { path, key } => write!(f, "file {}, {key}", path.display()),
             Self::Environment(variable) => write!(f, "environment {variable}"),
             Self::Flag(flag) => write!(f, "flag --{flag}"),

@@ -861,6 +861,28 @@ tests:
                 and compact.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdisknearlyfull
 
+  - name: the memory is full, and one tenant is refused
+    interval: 1m
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="memory_nearly_full"}'
+        values: '1x12'
+      - series: 'holdfast_health_problems{job="holdfast", kind="memory_short", tenant="acme"}'
+        values: '1x12'
+    alert_rule_test:
+      - alertname: HoldfastMemoryNearlyFull
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, cause: usage, job: holdfast}
+            exp_annotations:
+              summary: The tenants of holdfast have nearly filled the memory of a member.
+              description: Raise the memory limit of all members, or delete keys and compact.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemorynearlyfull
+          - exp_labels: {severity: critical, cause: tenant_refused, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: The members of holdfast have no memory for tenant acme.
+              description: Its puts are refused. Raise the memory limit of all members, or delete keys and compact.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemorynearlyfull
+
   - name: one move stays fenced, and another is fenced only briefly
     interval: 30s
     input_series:

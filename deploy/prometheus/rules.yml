@@ -380,6 +380,23 @@ groups:
             Its puts are refused, and smaller tenants follow. Enlarge the disks, or delete keys and
             compact.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdisknearlyfull
+      - alert: HoldfastMemoryNearlyFull
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="memory_nearly_full"}) > 0
+        for: 10m
+        labels: {severity: warning, cause: usage}
+        annotations:
+          summary: The tenants of {{ $labels.job }} have nearly filled the memory of a member.
+          description: Raise the memory limit of all members, or delete keys and compact.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemorynearlyfull
+      - alert: HoldfastMemoryNearlyFull
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="memory_short"}) > 0
+        for: 5m
+        labels: {severity: critical, cause: tenant_refused}
+        annotations:
+          summary: >-
+            The members of {{ $labels.job }} have no memory for tenant {{ or $labels.tenant "(other)" }}.
+          description: Its puts are refused. Raise the memory limit of all members, or delete keys and compact.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmemorynearlyfull
       # These two are about the tenant `default`, so they do not use etcd's gauges, which describe
       # the fullest tenant. A quota of 0 means that there is none.
       - alert: HoldfastQuotaNearlyUsed

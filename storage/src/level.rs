@@ -1,6 +1,6 @@
 //! Format levels (`docs/internals/upgrades.md`). A level names all formats that a cluster may
-//! write, and the results of its commands. A program reads the levels from the newest of the
-//! previous release up to its own newest.
+//! write, and the results of its commands. A program reads the levels from [`OLDEST_LEVEL`] up to
+//! its own newest.
 
 use std::sync::LazyLock;
 
@@ -12,12 +12,14 @@ pub const OLDEST_LEVEL: u32 = 2;
 
 /// For each level from [`OLDEST_LEVEL`] on, the first release that reads it. Append one to add a
 /// level.
-const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
+const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
 
 /// From this level on, the command that forces the abort of a move has a time.
 pub const TIMED_FORCED_ABORT_LEVEL: u32 = 3;
 /// From this level on, a leader claims the timeline of backups through the log.
 pub const TIMELINE_CLAIMS_LEVEL: u32 = 3;
+/// From this level on, writes are refused when the state has outgrown the members' memory.
+pub const MEMORY_REFUSALS_LEVEL: u32 = 4;
 
 /// An error names at most this many issuers.
 const NAMED_ISSUERS_MAX: usize = 20;

@@ -192,6 +192,10 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
             "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
             "holdfastctl tenant usage",
         ),
+        "memory_short" | "memory_nearly_full" => (
+            "The largest tenants are refused first. Give each member more memory, or delete and compact:",
+            "holdfastctl tenant usage",
+        ),
         "root_key_unavailable" => (
             "Do not restart it. Bring the key back, or rotate to a new one:",
             "holdfastctl encryption status",

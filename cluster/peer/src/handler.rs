@@ -135,6 +135,11 @@ pub trait PeerHandler: Send + Sync + 'static {
         &[]
     }
 
+    /// This member's memory limit; 0 for none.
+    fn memory_limit_bytes(&self) -> u64 {
+        0
+    }
+
     /// The tenants that are damaged or in quarantine on this member.
     fn quarantines(&self) -> holdfast_proto::peer::QuarantinesResponse {
         Default::default()

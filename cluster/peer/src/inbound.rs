@@ -44,6 +44,7 @@ pub(super) async fn messages(
     let hello_ack = pb::Ack {
         welcome: Some(served.shared.me.hello(hello.from)),
         settings: handler.settings().to_vec(),
+        memory_limit_bytes: handler.memory_limit_bytes(),
         ..pb::Ack::default()
     };
     // This cannot fail: the channel is still empty.

@@ -22,6 +22,8 @@ pub(super) struct Link {
     pub(super) report: Mutex<Option<pb::HealthReport>>,
     /// The settings that the member has sent on the current stream.
     pub(super) settings: Mutex<Vec<pb::SettingDigest>>,
+    /// The memory limit that the member has sent last, which outlasts the stream; 0 for none.
+    pub(super) memory_limit_bytes: Mutex<u64>,
     /// Whether no process listened at any of its URLs at the last attempt.
     pub(super) is_gone: AtomicBool,
     urls: Mutex<Vec<String>>,
@@ -43,6 +45,7 @@ impl Link {
             snapshot_failures: AtomicU32::new(0),
             report: Mutex::default(),
             settings: Mutex::default(),
+            memory_limit_bytes: Mutex::default(),
             is_gone: AtomicBool::new(false),
             urls: Mutex::new(urls),
             series,

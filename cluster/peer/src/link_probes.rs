@@ -58,6 +58,12 @@ impl PeerNet {
         link.map_or_else(Vec::new, |link| link.settings.lock().clone())
     }
 
+    /// The memory limit that a member has sent last; 0 for none.
+    pub fn memory_limit_of(&self, member: u64) -> u64 {
+        let link = self.shared.link(member);
+        link.map_or(0, |link| *link.memory_limit_bytes.lock())
+    }
+
     /// Sets what this member reports.
     pub fn report_health(&self, report: HealthReport) {
         *self.shared.report.lock() = Some(report);

@@ -202,6 +202,7 @@ impl LinkTask<'_> {
             })
             .map_err(ProofError::from)?;
         self.record_settings(ack.settings);
+        *link.memory_limit_bytes.lock() = ack.memory_limit_bytes;
         Ok(acks)
     }
 

@@ -17,6 +17,12 @@ pub trait Observer: Send + 'static {
     /// Current time of the clock for leases.
     fn now(&self) -> Millis;
 
+    /// Whether the next entry must wait, because too many rows wait for the store.
+    fn holds_entries(&self, machine: &Machine) -> bool {
+        let _ = machine;
+        false
+    }
+
     /// Called before an entry is applied.
     fn before_apply(&mut self, machine: &Machine, position: LogPosition) {
         let _ = (machine, position);
@@ -125,7 +131,7 @@ impl<O: Observer> StateMachine for Applier<O> {
     }
 
     fn can_apply(&self, data: &Bytes) -> bool {
-        self.machine.can_dispatch(data)
+        !self.observer.holds_entries(&self.machine) && self.machine.can_dispatch(data)
     }
 
     fn unfinished_index(&self) -> Option<u64> {

@@ -114,20 +114,23 @@ rows! {
         "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
          Exceeding it raises no alarm. 0 means no quota.").unit("bytes").shared();
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
-        "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 350 \
-         bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000").shared();
+        "Maximum keys that one request may delete, and that one lease may have, also in an import. The tenant's other \
+         writes wait for such a delete. 0 means no limit.").strict("4000000").shared();
     TotalKeyBytes = Row::new(Holdfast, "total-key-bytes", Int(0, MAX), "0",
         "Maximum total length of the keys of each tenant, unless its limit of this name is set. Keys are in memory, and \
          deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456").shared();
+    MemoryLimitBytes = Row::new(Holdfast, "memory-limit-bytes", Int(0, MAX), "0",
+        "Memory that this member may use. Two fifths of it are for the tenants' keys, revisions, leases and users. The default \
+         is the limit of its cgroup, or the machine's memory if that is less. 0 means no limit.").unit("bytes");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share. \
-         The default is at most a quarter of the cgroup's memory limit.")
+         The default is at most a quarter of the memory limit.")
         .unit("bytes");
     ValueCacheBytes = Row::new(Holdfast, "value-cache-bytes", Int(0, MAX), "4194304",
         "Size of the cache for recently used values. Other values are read from disk.").unit("bytes");
     ValueCacheMaxBytes = Row::new(Holdfast, "value-cache-max-bytes", Int(0, MAX), "67108864",
         "Size to which that cache grows while thousands of single keys are read each second. 0 keeps it \
-         from growing. The default is at most a sixteenth of the cgroup's memory limit.").unit("bytes");
+         from growing. The default is at most a sixteenth of the memory limit.").unit("bytes");
     SnapshotCatchupBytes = Row::new(Holdfast, "snapshot-catchup-bytes", Int(0, 1 << 40), "1073741824",
         "Maximum size of the raft log that the leader keeps for an unreachable member, if it is not larger than the \
          data. A member that needs more receives a snapshot. 0 disables it.")
@@ -153,7 +156,7 @@ rows! {
     // The minimum is the memory of one new hash (19 MiB).
     LoginMemoryBytes = Row::new(Users, "login-memory-bytes", Int(LOGIN_HASH_BYTES, 1 << 40), "67108864",
         "Maximum memory for password hashing. Each hash needs 19 MiB; further logins wait. The default is at most an \
-         eighth of the cgroup's memory limit.").unit("bytes");
+         eighth of the memory limit.").unit("bytes");
     OidcAllowedOrigins = Row::new(Users, "oidc-allowed-origins", List, "",
         "Origins, such as https://idp.example:8443, from which this member may fetch the discovery documents and keys \
          of the tenants' OpenID Connect issuers. Empty permits none.");

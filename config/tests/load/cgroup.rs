@@ -14,6 +14,7 @@ fn load_in(flags: &[&str], cgroups: &str, mounts: &str, files: &[(&str, &str)]) 
         let text = match &*path.to_string_lossy() {
             "/proc/self/cgroup" => Some(cgroups),
             "/proc/self/mountinfo" => Some(mounts),
+            "/proc/meminfo" => Some("MemTotal:       16777216 kB\nMemFree:  1 kB\n"),
             path => (files.iter())
                 .find(|(name, _)| path.strip_prefix("/sys/fs/cgroup/") == Some(name))
                 .map(|(_, text)| *text),
@@ -38,14 +39,10 @@ fn a_limit_of_512_mib_lowers_the_defaults_and_a_notice_names_the_largest_respons
     assert_eq!(
         config.notices,
         [
-            "the cgroup limits memory to 512 MiB, so --memory-budget-bytes is 128 MiB, and the largest response about 51 MiB"
+            "memory is limited to 512 MiB, so --memory-budget-bytes is 128 MiB, and the largest response about 51 MiB"
         ]
     );
-    assert!(
-        config
-            .print()
-            .contains("# default for the cgroup's memory limit")
-    );
+    assert!(config.print().contains("# default for the memory limit"));
 }
 
 #[test]
@@ -86,4 +83,18 @@ fn a_given_budget_stays_and_gets_a_notice_if_it_exceeds_the_limit() {
     let config = load_in(&flags, "0::/", V2, &[("memory.max", "536870912")]);
     assert_eq!(config.memory_budget_bytes, 1024 * MIB);
     assert!(config.notices[0].contains("clients can get this member killed"));
+}
+
+#[test]
+fn the_limit_is_the_given_one_or_else_the_lower_of_cgroup_and_machine() {
+    for (flags, of_cgroup, mib) in [
+        (&[][..], "max", 16_384),
+        (&[], "99999999999", 16_384),
+        (&[], "536870912", 512),
+        (&["--memory-limit-bytes=1073741824"], "536870912", 1_024),
+    ] {
+        let config = load_in(flags, "0::/", V2, &[("memory.max", of_cgroup)]);
+        assert_eq!(config.memory_limit.0, mib * MIB);
+        assert_eq!(config.memory_budget_bytes, (mib / 4).min(1_024) * MIB);
+    }
 }

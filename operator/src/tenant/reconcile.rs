@@ -329,6 +329,7 @@ fn impairment(record: &pb::Tenant) -> Option<Error> {
         ),
         ("fenced", "a migration to another store has fenced it"),
         ("disk_short", "its cluster is short of disk space"),
+        ("memory_short", "its cluster is short of memory"),
     ];
     let holds = |kind: &str| record.conditions.iter().any(|it| it == kind);
     if let Some((_, cause)) = causes.iter().find(|(kind, _)| holds(kind)) {

@@ -7,6 +7,7 @@ pub mod bootstrap;
 pub mod cluster;
 pub mod encryption;
 pub mod lifecycle;
+pub mod memory;
 pub mod metrics;
 pub mod raft;
 pub mod reloads;
@@ -43,6 +44,8 @@ pub struct Node {
     pub state: State,
     /// The store and its disks.
     pub store: Store,
+    /// The last measurement of the state's memory.
+    pub memory: memory::Memory,
     /// The other members.
     pub cluster: Cluster,
     /// Tokens, passwords and the audit log.

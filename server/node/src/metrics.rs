@@ -242,6 +242,16 @@ fn add_store(sampler: &mut Sampler<Node>) {
         |node| node.cluster.repair_bytes.load(Ordering::Relaxed),
     );
     sampler.gauge(
+        "holdfast_state_memory_bytes",
+        "Estimated memory of the keys, revisions, leases and users of all tenants.",
+        |node| node.memory_use().state.bytes,
+    );
+    sampler.gauge(
+        "holdfast_state_memory_max_bytes",
+        "How much of that fits into the memory limit of the smallest voter.",
+        |node| node.memory_use().bytes_max,
+    );
+    sampler.gauge(
         "holdfast_index_bytes",
         "Estimated memory of the loaded indexes of all tenants.",
         |node| node.state.tenants.index_bytes(),

@@ -144,6 +144,7 @@ pub(crate) fn start_uploads(
         directory: node.store.snap_dir.clone(),
         interval: backup.interval,
         full_interval: backup.full_interval,
+        memory_bytes: node.config.memory_limit.backup_bytes(),
         retention: Retention {
             age: backup.retention_age,
             count: backup.retention_count,

@@ -29,14 +29,16 @@ use holdfast_node::cluster::state::Cluster;
 use holdfast_node::cluster::{RaftTransport, peer_version};
 use holdfast_node::encryption::Encryption;
 use holdfast_node::lifecycle::{FatalError, Lifecycle};
+use holdfast_node::memory::Memory;
 use holdfast_node::raft::mailbox::Mailboxes;
 use holdfast_node::raft::observer::LogObserver;
 use holdfast_node::raft::{NodeGroup, Raft};
 use holdfast_node::state::State;
 use holdfast_node::state::clock::Clock;
 use holdfast_node::state::observer::StateObserver;
+use holdfast_node::store::Store;
 use holdfast_node::store::compaction::Compaction;
-use holdfast_node::store::{STAGED_BYTES_MAX, Store};
+use holdfast_node::store::condition::Backpressure;
 use holdfast_node::traces::{Exporter, ExporterError, TraceMetrics};
 use holdfast_peer::{LocalMember, PeerAddress, PeerNet, PeerOptions, Resolver, Security};
 use holdfast_replica::{CheckpointOptions, Checkpointer, Replica, ReplicaHooks, ReplicaOptions};
@@ -155,15 +157,17 @@ pub(crate) fn boot(
         backup_keys,
         fleet_tls: tls::fleet_tls(&config)?,
         raft,
-        state,
         store: Store::new(
             &data_dir,
             &replica.checkpointer,
             compaction,
+            &state.observer.backpressure,
             tenants,
             status,
             metrics.store.clone(),
         ),
+        state,
+        memory: Memory::default(),
         cluster: Cluster::new(
             net,
             peer_tls,
@@ -220,6 +224,10 @@ fn observer(
         tenant_changes: watch::Sender::new(tenant_changes),
         member_changes: watch::Sender::new(tenants.members()),
         compaction: compaction.clone(),
+        backpressure: Backpressure {
+            staged_bytes_max: config.memory_limit.staged_bytes(),
+            is_full: Arc::default(),
+        },
         clock,
         metrics: metrics.state.clone(),
         activity: Arc::default(),
@@ -402,7 +410,7 @@ fn replica_options(config: &Config, identity: &Identity) -> ReplicaOptions {
         lease_extension: Millis(2 * config.election_timeout.as_millis() as u64),
         // Twice the limit that applies to this member's own clients, so only a member that cannot
         // write reaches it.
-        staged_bytes_max: 2 * STAGED_BYTES_MAX,
+        staged_bytes_max: 2 * config.memory_limit.staged_bytes(),
         checkpoints: CheckpointOptions {
             entries: config.snapshot_count,
             behind_bytes_max: config.snapshot_catchup_bytes,

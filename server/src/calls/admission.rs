@@ -9,7 +9,7 @@ use super::connection::Connection;
 use super::errors::refuse;
 use super::quota::{QuotaCheck, limit_exceeded};
 use super::work::{CostEstimator, returns_rows};
-use holdfast_auth::{Authorized, Caller};
+use holdfast_auth::{AuthChange, Authorized, Caller};
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::large_responses::ResponseReservation;
@@ -19,8 +19,8 @@ use holdfast_runtime::shares::{Account, Resource};
 use holdfast_runtime::traces::{Phase, during};
 use holdfast_state::{
     Command, GrantReservation, ImportStep, KeyBytesReservation, KeyReservation, LEASE_QUOTA_BYTES,
-    LeaseReservation, ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, put_quota_bytes,
-    txn_quota_bytes, validate_put, validate_txn,
+    LeaseReservation, ROW_OVERHEAD_BYTES, Refusal, RollbackStep, SpaceReservation, Tenant,
+    put_quota_bytes, txn_quota_bytes, validate_put, validate_txn,
 };
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -121,6 +121,7 @@ impl<'a> WriteAdmission<'a> {
             Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,
         };
+        self.check_memory(command)?;
         let leases = self.reserve_leases(caller, command).map_err(exceeded)?;
         let auth_change = match command {
             Command::Auth(change) => {
@@ -162,6 +163,24 @@ impl<'a> WriteAdmission<'a> {
                 command.payload_bytes() + overhead + self.tenant.serving.transfers().held.bytes
             }
             _ => 0,
+        }
+    }
+
+    /// Checks the commands that need memory, but no space in the quota.
+    fn check_memory(&self, command: &Command) -> Result<(), Status> {
+        let node = self.connection.node();
+        match command {
+            Command::Auth(
+                AuthChange::UserAdd { .. }
+                | AuthChange::UserGrantRole { .. }
+                | AuthChange::RoleAdd { .. }
+                | AuthChange::RoleGrantPermission { .. }
+                | AuthChange::Batch(_),
+            ) => node.check_memory_for_access(self.tenant),
+            Command::Import(ImportStep::Rollback(
+                RollbackStep::Commit { .. } | RollbackStep::CommitWithAccess { .. },
+            )) => node.check_memory_for_rollback(self.tenant),
+            _ => Ok(()),
         }
     }
 

@@ -1,5 +1,5 @@
-//! Admission control by quota and by free disk space. The first rejection raises the quota alarm,
-//! so this runs after authorization.
+//! Admission control by quota, free disk space and memory. The first rejection raises the quota
+//! alarm, so this runs after authorization.
 
 use super::connection::Connection;
 use holdfast_api::grpc::status;
@@ -141,9 +141,11 @@ impl<'a> QuotaCheck<'a> {
         Err(errors::disk_low(self.node))
     }
 
-    /// Like [`QuotaCheck::check_disk_space`], and also while NOSPACE is raised.
+    /// Like [`QuotaCheck::check_disk_space`], and also for lack of memory, and while NOSPACE is
+    /// raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
         self.check_disk_space()?;
+        self.node.check_memory(self.tenant)?;
         if self.tenant.alarms.has(AlarmKind::NoSpace) {
             return Err(no_space_status(self.tenant));
         }

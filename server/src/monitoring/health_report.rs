@@ -128,6 +128,29 @@ fn disk_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     )
 }
 
+/// The tenants that are too large for the spare memory.
+fn memory_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
+    let refused = candidates.iter().filter(|t| !node.has_memory_for(t));
+    let names = refused.map(|tenant| tenant.name()).collect();
+    tenant_problem(
+        "memory_short",
+        "Memory is short, so puts are refused",
+        names,
+    )
+}
+
+fn memory_nearly_full(node: &Node) -> pb::HealthProblem {
+    let used = node.memory_use();
+    let mut summary = format!(
+        "Over 90 % of the {} MiB of memory for state is used",
+        used.bytes_max >> 20
+    );
+    if !node.limits_memory() {
+        summary += ", so puts may be refused after `upgrade finalize`";
+    }
+    problem("memory_nearly_full", &summary, used.is_nearly_full())
+}
+
 /// Whether over 90 % of a limit is used.
 fn is_near(used: u64, limit: Option<u64>) -> bool {
     limit.is_some_and(|limit| u128::from(used) * 10 > u128::from(limit) * 9)
@@ -234,10 +257,14 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 5] {
 /// Why requests of a tenant fail, apart from alarms. It tells nothing about other tenants.
 pub(crate) fn conditions(node: &Node, tenant: &Arc<Tenant>) -> Vec<pb::HealthProblem> {
     let only = std::slice::from_ref(tenant);
-    let all = [damage(node, only), disk_short(node, only)]
-        .into_iter()
-        .chain(quarantines(node, Some(tenant.id)))
-        .chain(transfers(only));
+    let all = [
+        damage(node, only),
+        disk_short(node, only),
+        memory_short(node, only),
+    ]
+    .into_iter()
+    .chain(quarantines(node, Some(tenant.id)))
+    .chain(transfers(only));
     all.filter(|problem| problem.count > 0).collect()
 }
 
@@ -279,6 +306,8 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         ),
         tenant_problem("near_quota", "Over 90 % of the quota is used", nearly_full),
         disk_short(node, &tenants),
+        memory_short(node, &tenants),
+        memory_nearly_full(node),
         tenant_problem(
             "ca_expires",
             "A client CA is valid for less than 30 days",

@@ -250,6 +250,10 @@ impl Leader for MoveTask {
         if !node.store.has_room_for(copy) || node.store.is_exhausted() {
             return Err(MoveError::Refused(admission::DISK_SHORT.to_owned()));
         }
+        if !node.has_memory_for(copy) {
+            let reason = "the target's members have no memory for a tenant of this size";
+            return Err(MoveError::Refused(reason.to_owned()));
+        }
         self.start(async move {
             node.pace_write(bytes).await;
             Ok(())

@@ -22,6 +22,18 @@ pub(super) struct KeySet {
 }
 
 impl AttachedKeys {
+    /// An estimate of their memory: each has an allocation, and a slot in a half-filled node.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.len() * 48 + self.bytes() * 9 / 8
+    }
+
+    /// Makes a change, and updates a sum of [`AttachedKeys::memory_bytes`].
+    pub(super) fn change(&mut self, sum: &mut usize, change: impl FnOnce(&mut Self)) {
+        *sum -= self.memory_bytes();
+        change(self);
+        *sum += self.memory_bytes();
+    }
+
     pub(super) fn insert(&mut self, key: &[u8]) {
         match self {
             AttachedKeys::None => *self = AttachedKeys::One(key.into()),

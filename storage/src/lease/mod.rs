@@ -47,3 +47,7 @@ impl Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
 }
+
+/// The memory of a lease without keys. A start and a backup hold all records of leases at once,
+/// which takes about as much.
+pub const LEASE_BYTES: usize = 512;

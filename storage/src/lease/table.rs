@@ -1,6 +1,5 @@
 //! The table of leases.
 
-use super::Millis;
 use super::attached::AttachedKeys;
 use super::checkpoint::checkpoint_interval;
 use super::expiry_delay::ExpiryDelay;
@@ -8,6 +7,7 @@ use super::imported::ImportedKeys;
 use super::owners::{OwnerId, Owners};
 use super::queue::{DeadlineQueue, NEVER};
 use super::record::{LeaseRecord, Owner, RecordError, TTL_MAX_SECS};
+use super::{LEASE_BYTES, Millis};
 use crate::planted::{Defect, is_planted};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,8 @@ pub struct LeaseTable {
     /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
     primary: bool,
     delay: ExpiryDelay,
+    /// The memory of all attached keys, with those in `imported`.
+    attached_bytes: usize,
 }
 
 struct Lease {
@@ -129,6 +131,7 @@ impl LeaseTable {
             interval_min: checkpoint_interval_min.max(Millis(1)),
             primary: false,
             delay: ExpiryDelay::default(),
+            attached_bytes: 0,
         }
     }
 
@@ -202,19 +205,25 @@ impl LeaseTable {
         if self.owners.lease_count(owner) == 0 {
             self.deleted_owners.remove(&owner);
         }
+        self.attached_bytes -= lease.keys.memory_bytes();
         Some(lease.keys.into_sorted())
     }
 
     /// Attaches a key; false if there is no such lease.
     pub fn attach(&mut self, id: i64, key: &[u8]) -> bool {
         let lease = self.leases.get_mut(&id);
-        lease.map(|lease| lease.keys.insert(key)).is_some()
+        let sum = &mut self.attached_bytes;
+        lease
+            .map(|lease| lease.keys.change(sum, |keys| keys.insert(key)))
+            .is_some()
     }
 
     /// Detaches a key, if the lease exists and has it. The index knows the lease of a key.
     pub fn detach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.keys.remove(key);
+            lease
+                .keys
+                .change(&mut self.attached_bytes, |keys| keys.remove(key));
         }
     }
 
@@ -222,11 +231,15 @@ impl LeaseTable {
     pub fn import_key(&mut self, key: &[u8], from: i64, to: i64) {
         if from != 0 {
             let keys = self.leases.get_mut(&from).map(|lease| &mut lease.keys);
-            self.imported.change(from, keys, |keys| keys.remove(key));
+            self.imported.change(from, keys, |keys| {
+                keys.change(&mut self.attached_bytes, |keys| keys.remove(key))
+            });
         }
         if to != 0 {
             let keys = self.leases.get_mut(&to).map(|lease| &mut lease.keys);
-            self.imported.change(to, keys, |keys| keys.insert(key));
+            self.imported.change(to, keys, |keys| {
+                keys.change(&mut self.attached_bytes, |keys| keys.insert(key))
+            });
         }
     }
 
@@ -243,7 +256,16 @@ impl LeaseTable {
 
     /// Frees what only an import needs.
     pub fn end_import(&mut self) {
-        self.imported = ImportedKeys::default();
+        let unused = std::mem::take(&mut self.imported).without_lease;
+        self.attached_bytes -= unused
+            .values()
+            .map(AttachedKeys::memory_bytes)
+            .sum::<usize>();
+    }
+
+    /// An estimate of the table's memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.leases.len() * LEASE_BYTES + self.attached_bytes
     }
 
     /// Restarts a lease's time. Returns `None` if the lease is unknown, or has expired and will be

@@ -8,6 +8,7 @@ mod expensive_requests;
 #[cfg(feature = "all")]
 mod expensive_search;
 mod extremes;
+mod full_memory;
 mod hogs;
 #[cfg(feature = "all")]
 mod watch_memory;

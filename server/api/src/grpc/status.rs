@@ -209,18 +209,18 @@ pub fn is_denial(status: &Status) -> bool {
 /// A write was refused, because the disks have too little free space for the store.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct DiskSpaceLow(String);
+struct SpaceLow(String);
 
-/// The status for a write that the store has no disk space for.
-pub fn disk_space_low(code: Code, message: &str) -> Status {
-    with_source(code, DiskSpaceLow(message.to_owned()))
+/// The status for a write that the members have no disk space or memory for.
+pub fn space_low(code: Code, message: &str) -> Status {
+    with_source(code, SpaceLow(message.to_owned()))
 }
 
-/// Whether a quota or a lack of disk space refused a write, so that a delete may still succeed.
+/// Whether a quota or a lack of space refused a write, so that a delete may still succeed.
 pub fn is_out_of_space(status: &Status) -> bool {
     let is_full = matches!(refusal_of(status), Some(Refusal::NoSpace))
         || failure_of(status) == Some(Failure::DiskFull)
-        || status.source().is_some_and(|it| it.is::<DiskSpaceLow>());
+        || status.source().is_some_and(|it| it.is::<SpaceLow>());
     // With any other code, the outcome of the write is unknown.
     is_full && status.code() == Code::ResourceExhausted
 }
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn the_cause_of_a_status_survives_in_its_response_and_is_not_read_from_its_text() {
-        let low = disk_space_low(Code::ResourceExhausted, "full");
+        let low = space_low(Code::ResourceExhausted, "full");
         for status in [low, refused(&Refusal::NoSpace), failed(Failure::DiskFull)] {
             assert!(!is_out_of_space(&Status::new(
                 status.code(),
@@ -314,7 +314,7 @@ mod tests {
             assert!(is_out_of_space(response.extensions().get().unwrap()));
         }
         assert!(!is_out_of_space(&failed(Failure::Overloaded)));
-        assert!(!is_out_of_space(&disk_space_low(Code::Unavailable, "full")));
+        assert!(!is_out_of_space(&space_low(Code::Unavailable, "full")));
     }
 
     #[test]

@@ -369,6 +369,10 @@ impl PeerHandler for PeerRequestHandler {
         self.node.setting_digests()
     }
 
+    fn memory_limit_bytes(&self) -> u64 {
+        self.node.config.memory_limit.0
+    }
+
     fn quarantines(&self) -> QuarantinesResponse {
         self.node.quarantines_response()
     }

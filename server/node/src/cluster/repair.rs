@@ -6,7 +6,6 @@
 
 use super::links::snapshot_pieces;
 use crate::Node;
-use crate::store::STAGED_BYTES_MAX;
 use holdfast_peer::{CallError, SnapshotPieces};
 use holdfast_state::{Machine, QuarantineCause, Repair, RepairError, RepairedState, Tenant};
 use holdfast_storage::TenantId;
@@ -222,7 +221,7 @@ impl Node {
         };
         while repair.replay_next(&state, self.state.clock.now())? {
             // Leave room for the other tenants, whose writes wait at the limit.
-            while self.state.tenants.store().staged_bytes() > STAGED_BYTES_MAX / 2 {
+            while self.state.tenants.store().staged_bytes() > self.store.staged_bytes_max / 2 {
                 std::thread::sleep(CATCH_UP_POLL_INTERVAL);
             }
         }

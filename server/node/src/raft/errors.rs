@@ -3,7 +3,7 @@
 use super::propose::ProposeError;
 use crate::Node;
 use crate::cluster::state::TimeoutCause;
-use holdfast_api::grpc::status::{disk_space_low, failed, refused, too_large};
+use holdfast_api::grpc::status::{failed, refused, space_low, too_large};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use tonic::{Code, Status};
@@ -19,7 +19,7 @@ pub fn propose_error_status(node: &Node, error: ProposeError) -> Status {
             Status::unavailable(Failure::DiskFull.to_string())
         }
         ProposeError::Failure(failure) => failed(failure),
-        ProposeError::StoreFull => disk_space_low(
+        ProposeError::StoreFull => space_low(
             propose_error_status(node, ProposeError::Failure(Failure::DiskFull)).code(),
             &error.to_string(),
         ),
@@ -53,5 +53,5 @@ pub fn disk_low(node: &Node) -> Status {
     } else {
         "etcdserver: no space left on the members' disks for a tenant of this size: only deletes and compactions are accepted"
     };
-    disk_space_low(Code::ResourceExhausted, message)
+    space_low(Code::ResourceExhausted, message)
 }

@@ -3,6 +3,7 @@
 use super::clock::Clock;
 use super::metrics::StateMetrics;
 use crate::store::compaction::Compaction;
+use crate::store::condition::Backpressure;
 use bytes::Bytes;
 use holdfast_replica::Observer;
 use holdfast_runtime::traces::MemberActivity;
@@ -34,6 +35,8 @@ pub struct StateObserver {
     pub member_changes: watch::Sender<Arc<Membership>>,
     /// Notified when a compaction was applied.
     pub compaction: Arc<Compaction>,
+    /// Lets entries wait for the store.
+    pub backpressure: Backpressure,
     /// The last known value of [`holdfast_state::Tenants::compactions`].
     pub compactions: u64,
     /// When the current entry or snapshot was started.
@@ -81,6 +84,10 @@ fn publish_if_higher(counter: &watch::Sender<u64>, value: u64) -> bool {
 impl Observer for StateObserver {
     fn now(&self) -> Millis {
         self.clock.now()
+    }
+
+    fn holds_entries(&self, machine: &Machine) -> bool {
+        self.backpressure.holds_entries(machine.tenants().store())
     }
 
     fn before_apply(&mut self, _: &Machine, _: LogPosition) {

@@ -34,10 +34,6 @@ const MEASURE_INTERVAL_MS: u64 = 50;
 /// before the log frees its spare segments.
 const TENANT_BYTES_PER_SPARE: u64 = 32;
 
-/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
-/// member's clients wait. This limits memory and the replay after a crash. Messages of other
-/// members wait only at twice this limit.
-pub const STAGED_BYTES_MAX: usize = 96 << 20;
 /// The lowest limit for staged bytes. They fit into the *ballast*, disk space that the store holds
 /// back for a full disk, together with one step of reclaiming.
 const STAGED_BYTES_MIN: u64 = 4 << 20;
@@ -48,10 +44,10 @@ const SPARE_PER_STAGED_BYTE: u64 = 16;
 ///
 /// A compaction frees space only after all earlier rows are written. If another program fills the
 /// disk first, those rows must fit into the ballast, or the disk stays full. So the limit falls
-/// with the spare space: it is 96 MiB from 1.5 GiB, and 4 MiB below 64 MiB.
+/// with the spare space: it is 96 MiB at 1.5 GiB, and 4 MiB below 64 MiB.
 fn staged_limit(store: DiskSpace) -> u64 {
     let spare = store.free.saturating_sub(store.reserve(Purpose::Growth));
-    (spare / SPARE_PER_STAGED_BYTE).clamp(STAGED_BYTES_MIN, STAGED_BYTES_MAX as u64)
+    (spare / SPARE_PER_STAGED_BYTE).max(STAGED_BYTES_MIN)
 }
 
 /// The logical size from which a tenant may not grow. The store's files have `live` bytes of all
@@ -81,7 +77,7 @@ impl Disks {
             log: log.to_owned(),
             store: store.to_owned(),
             tenant_bytes_max: AtomicU64::new(u64::MAX),
-            staged_bytes_max: AtomicU64::new(STAGED_BYTES_MAX as u64),
+            staged_bytes_max: AtomicU64::new(u64::MAX),
             started_at: Instant::now(),
             measured_at: AtomicU64::new(0),
         }

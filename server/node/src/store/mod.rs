@@ -8,7 +8,7 @@ pub mod metrics;
 pub(crate) mod write_pace;
 
 use compaction::Compaction;
-use condition::StoreCondition;
+use condition::{Backpressure, StoreCondition};
 use defragmentation::Defragmentations;
 use disk_space::Disks;
 use holdfast_consensus::{Condition, Status};
@@ -23,8 +23,6 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use write_pace::catch_up_rate;
-
-pub use disk_space::STAGED_BYTES_MAX;
 
 /// Decides whether the store and the disks take more writes.
 pub struct Store {
@@ -43,6 +41,8 @@ pub struct Store {
     pub(crate) hashes: Semaphore,
     /// Measures writes and maintenance.
     pub metrics: Arc<StoreMetrics>,
+    /// See [`holdfast_config::MemoryLimit::staged_bytes`].
+    pub(crate) staged_bytes_max: usize,
     refusal_lines: LogLimiter,
     tenants: Arc<Tenants>,
     status: Arc<Status>,
@@ -54,14 +54,16 @@ impl Store {
         data_dir: &DataDir,
         checkpointer: &Checkpointer,
         compaction: Arc<Compaction>,
+        backpressure: &Backpressure,
         tenants: Arc<Tenants>,
         status: Arc<Status>,
         metrics: Arc<StoreMetrics>,
     ) -> Store {
         Store {
             compaction,
+            staged_bytes_max: backpressure.staged_bytes_max,
             defragmentations: Defragmentations::default(),
-            condition: StoreCondition::new(checkpointer),
+            condition: StoreCondition::new(checkpointer, backpressure.is_full.clone()),
             disks: Disks::new(data_dir.log_dir(), &data_dir.store_dir()),
             snap_dir: data_dir.snap_dir(),
             hashes: Semaphore::new(1),
@@ -75,7 +77,7 @@ impl Store {
     /// Whether the store's disk is full and the limit of rows waiting in memory is reached.
     pub fn is_exhausted(&self) -> bool {
         self.condition.is_full.load(Ordering::Relaxed)
-            && self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
+            && self.tenants.store().staged_bytes() > self.staged_bytes_max
     }
 
     /// Checks the free disk space. Cheap enough to be called for each batch of commands.
@@ -131,7 +133,7 @@ impl Store {
     /// Whether the commands in the tenants' backlogs must wait for the store. On a full disk they
     /// continue, because one of them may be the compaction that frees space.
     pub fn must_pause_backlogs(&self) -> bool {
-        self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
+        self.tenants.store().staged_bytes() > self.staged_bytes_max
             && !self.condition.is_full.load(Ordering::Relaxed)
     }
 
@@ -140,8 +142,8 @@ impl Store {
     pub fn is_behind(&self) -> bool {
         let is_log_too_long =
             self.status.log_bytes() > self.condition.log_bytes_max.load(Ordering::Relaxed);
-        let has_too_much_staged =
-            self.tenants.store().staged_entry_bytes() > self.disks.staged_bytes_max();
+        let has_too_much_staged = self.tenants.store().staged_entry_bytes()
+            > self.disks.staged_bytes_max().min(self.staged_bytes_max);
         (is_log_too_long || has_too_much_staged) && !self.condition.is_full.load(Ordering::Relaxed)
     }
 }

@@ -79,6 +79,7 @@ impl<'a> TenantsService<'a> {
             call.check_policy().await?;
             check_not_uid(&wire.name)?;
             self.wait_for_due_purge(&wire.name).await?;
+            self.connection.node().check_memory_for_new_tenant()?;
             let accepts_platform_ca = wire.client_ca_pem.is_empty();
             if !accepts_platform_ca {
                 self.check_future_cas(&wire).await?;

@@ -6,6 +6,7 @@
 
 use crate::continuous::ArchiveError;
 use crate::continuous::file::Download;
+use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::Part;
 use crate::file::{Origin, TemporaryFile};
 use bytes::Bytes;
@@ -17,6 +18,9 @@ use std::io;
 
 /// The TTL of a lease that began and ended between two known states, so that neither has it.
 const UNKNOWN_LEASE_SECONDS: i64 = 60;
+
+/// The memory of a key in [`merge`] besides its name, while the table grows.
+const KEY_BYTES: usize = 160;
 
 /// One state of a chain.
 pub(crate) struct MergedState {
@@ -82,12 +86,13 @@ fn scan(
     Ok(records.into_iter().collect())
 }
 
-/// Writes the snapshot of a state, without a SHA-256. Needs memory for all keys. Returns the state
-/// records that a snapshot cannot hold.
+/// Writes the snapshot of a state, without a SHA-256. It gets the keys of the current share,
+/// and needs memory for them. Returns the state records that a snapshot cannot hold.
 pub(crate) fn merge(
     files: &[(Part, Download)],
     (origin, tenant): (Origin, TenantId),
     state: &MergedState,
+    shares: &mut KeyShares,
     out: &mut TemporaryFile,
 ) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
     let (
@@ -100,18 +105,28 @@ pub(crate) fn merge(
     ) = (state.records_part, state.outline);
     // For each key: the row that the compaction keeps, and its newest lease.
     let mut keys = HashMap::<Box<[u8]>, (Option<Revision>, i64)>::new();
+    let mut bytes = 0;
     let mut index_row = |row: Row| {
-        if row.revision.main > revision {
+        if row.revision.main > revision || !shares.contains(&row.key) {
             return;
         }
         if row.tombstone && row.revision.main < compacted {
-            keys.remove(&row.key[..]);
+            bytes -= keys
+                .remove(&row.key[..])
+                .map_or(0, |_| KEY_BYTES + row.key.len());
             return;
         }
-        let (kept, lease) = keys.entry(row.key[..].into()).or_default();
+        let (kept, lease) = keys.entry(row.key[..].into()).or_insert_with(|| {
+            bytes += KEY_BYTES + row.key.len();
+            (None, 0)
+        });
         *lease = row.lease;
         if row.revision.main <= compacted {
             *kept = Some(row.revision);
+        }
+        if shares.halve_above(bytes) {
+            keys.retain(|key, _| shares.contains(key));
+            bytes = keys.keys().map(|key| KEY_BYTES + key.len()).sum();
         }
     };
     let mut stored = state.with_changes(scan(&files[..=records_part], &mut index_row)?);
@@ -139,10 +154,8 @@ pub(crate) fn merge(
             .extend(missing.into_iter().map(|id| (id, unknown.clone())));
     }
     let is_kept = |row: &Row| {
-        row.revision.main > compacted
-            || keys
-                .get(&row.key[..])
-                .is_some_and(|(kept, _)| *kept == Some(row.revision))
+        let found = keys.get(&row.key[..]);
+        found.is_some_and(|(kept, _)| row.revision.main > compacted || *kept == Some(row.revision))
     };
     crate::file::write_rows(head, origin, out, |add| {
         files.iter().try_for_each(|(_, file)| {

@@ -31,6 +31,7 @@ mod directory;
 mod error;
 mod fetch;
 mod file;
+mod key_share;
 mod later_access;
 mod lineage;
 mod manifest;

@@ -2,6 +2,7 @@
 
 use crate::continuous::clock::{Stamp, time_text, unix_ms};
 use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
+use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::plan::{RestorePlan, missing_revision, uncovered};
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest, Part, merge};
@@ -275,7 +276,13 @@ impl Recovery {
         };
         let ids = (origin, TenantId(plan.chain.tenant_id));
         let (backup, other_records) = Backup::in_temporary_file(&self.directory, |file| {
-            merge::merge(files, ids, &plan.state, file)
+            merge::merge(
+                files,
+                ids,
+                &plan.state,
+                &mut KeyShares::new(usize::MAX),
+                file,
+            )
         })?;
         Ok(Recovered {
             backup,

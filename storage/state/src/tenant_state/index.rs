@@ -40,6 +40,8 @@ pub(crate) struct IndexSummary {
     pub(crate) keys: usize,
     pub(crate) key_bytes: usize,
     pub(crate) versions: usize,
+    /// The estimated memory of the loaded index.
+    pub(crate) memory_bytes: usize,
     pub(crate) kept_tombstones: KeptTombstones,
     /// Whether the index was never loaded. The numbers of keys and versions are then 0.
     pub(crate) is_unread: bool,
@@ -53,6 +55,7 @@ impl IndexSummary {
             keys: mvcc.keys(),
             key_bytes: mvcc.key_bytes(),
             versions: mvcc.versions(),
+            memory_bytes: mvcc.memory_bytes(),
             kept_tombstones: mvcc.kept_tombstones(),
             is_unread: false,
         }
@@ -73,6 +76,7 @@ impl Index {
             keys: 0,
             key_bytes: 0,
             versions: 0,
+            memory_bytes: 0,
             kept_tombstones: KeptTombstones::default(),
             is_unread: true,
         }))

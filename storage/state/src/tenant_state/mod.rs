@@ -6,6 +6,7 @@ pub(crate) mod index;
 pub(crate) mod key_bytes;
 pub(crate) mod lag;
 pub(crate) mod loading;
+pub(crate) mod memory;
 pub(crate) mod quarantine;
 pub(crate) mod quota;
 pub(crate) mod watches;

@@ -102,6 +102,12 @@ pub(crate) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "memory",
+        about: "no operation on a full cluster takes a member beyond its memory limit",
+        tools: &[],
+        parts: &[Ignored(blackbox("overload::full_memory::peaks::"))],
+    },
+    Suite {
         name: "planted",
         about: "the simulator and the endurance suite find deliberate defects",
         tools: &[&[PROMETHEUS, VAULT]],

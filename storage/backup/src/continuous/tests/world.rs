@@ -202,6 +202,7 @@ impl World {
             directory: folder.path().to_owned(),
             interval: Duration::from_secs(1),
             full_interval: Duration::from_secs(8),
+            memory_bytes: usize::MAX,
             retention: Retention {
                 age: Duration::from_secs(10),
                 count: 1,

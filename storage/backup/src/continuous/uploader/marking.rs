@@ -65,7 +65,8 @@ impl Uploader {
         if let (Some((_, cut)), None) = (old, leading_term) {
             self.tenants.journal().release_all(cut);
         }
-        self.tenants.journal().trim(JOURNAL_BYTES_MAX);
+        let bytes_max = JOURNAL_BYTES_MAX.min(self.options.memory_bytes);
+        self.tenants.journal().trim(bytes_max);
         self.release_spools();
     }
 

@@ -124,6 +124,8 @@ pub struct UploaderOptions {
     pub interval: Duration,
     /// The time between two full backups of a tenant.
     pub full_interval: Duration,
+    /// The most memory for the journal, and again for the keys of a verification.
+    pub memory_bytes: usize,
     /// What is kept.
     pub retention: Retention,
 }

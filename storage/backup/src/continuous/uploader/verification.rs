@@ -7,6 +7,7 @@
 use super::leader_context::LeaderContext;
 use super::{Uploader, VerificationStatus};
 use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
+use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::{ArchiveError, Chain, History, Manifest, merge};
 use crate::file::{Backup, BackupError, Origin, check_room};
@@ -328,11 +329,14 @@ impl LeaderContext {
         let tenant_of =
             |due: &DueChain| (due.uid != REGISTRY).then_some(TenantId(due.chain.tenant_id));
         let tenants = Vec::from_iter(batch.iter().map(tenant_of));
+        let bytes_max = self.uploader.options.memory_bytes;
         let check = move || {
             let _permit = permit;
             let all = fetched.into_iter().zip(tenants);
-            all.map(|(chain, tenant)| check_contents(&chain, origin, tenant, &directory).err())
-                .collect()
+            all.map(|(chain, tenant)| {
+                check_contents(&chain, (origin, tenant), &directory, bytes_max).err()
+            })
+            .collect()
         };
         Ok(tokio::task::spawn_blocking(check)
             .await
@@ -343,9 +347,9 @@ impl LeaderContext {
 /// Checks the newest state of a chain. The registry has no `tenant`.
 fn check_contents(
     chain: &FetchedChain,
-    origin: Origin,
-    tenant: Option<TenantId>,
+    (origin, tenant): (Origin, Option<TenantId>),
     directory: &Path,
+    bytes_max: usize,
 ) -> Result<(), ArchiveError> {
     chain.check_complete()?;
     let Some(tenant) = tenant else {
@@ -353,10 +357,16 @@ fn check_contents(
         return Ok(());
     };
     let state = &merge::MergedState::of_part(&chain.parts, chain.parts.len() - 1);
-    let merge = |file: &mut _| merge::merge(&chain.parts, (origin, tenant), state, file);
-    let (_, other_records) = Backup::in_temporary_file(directory, merge)?;
-    Transfers::decode(&other_records, tenant)?;
-    Ok(())
+    let mut shares = KeyShares::new(bytes_max);
+    loop {
+        let merge =
+            |file: &mut _| merge::merge(&chain.parts, (origin, tenant), state, &mut shares, file);
+        let (_, other_records) = Backup::in_temporary_file(directory, merge)?;
+        Transfers::decode(&other_records, tenant)?;
+        if !shares.advance() {
+            return Ok(());
+        }
+    }
 }
 
 /// Whether the chain is at fault. An outage must not cause full backups.
