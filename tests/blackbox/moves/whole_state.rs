@@ -33,7 +33,7 @@ struct State {
 #[derive(Debug, PartialEq)]
 struct Standing {
     cas: Value,
-    revocations: String,
+    revocations: Value,
     mode: Value,
 }
 
@@ -59,9 +59,10 @@ fn read(owner: &Client) -> (State, Standing) {
         name: field("name").as_str().unwrap().to_owned(),
         limits: field("limits"),
     };
+    let revoked: Value = serde_json::from_str(&run(owner, "cert list-revoked -w json")).unwrap();
     let standing = Standing {
         cas: field("client_ca_pem"),
-        revocations: run(owner, "cert list-revoked"),
+        revocations: revoked["revocations"].clone(),
         mode: field("mode"),
     };
     (state, standing)

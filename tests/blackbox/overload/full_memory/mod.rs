@@ -79,7 +79,7 @@ async fn the_smallest_voter_limits_the_largest_tenant_which_can_free_the_memory_
     ctl(
         &cluster,
         Tenant::Default,
-        "tenant update neighbour --reset-limit=bytes --reset-limit=keys",
+        "tenant update neighbour --reset-limit=bytes",
     );
     let second_copy = format!(
         "restore tenant neighbour {} --tenant=inside",
