@@ -1,8 +1,8 @@
 //! The one rule for a member's memory (`docs/operations/sizing.md`).
 //!
 //! The kernel kills a member that exceeds its limit, whereas these shares only delay or refuse
-//! requests. Two fifths of the limit are for the state. As much is reserved for the second copy
-//! that a received snapshot or a repair builds, and that requests use at other times.
+//! requests. Two fifths of the limit are for the state, and the rest for its peaks and for
+//! requests.
 
 use std::io;
 use std::num::NonZeroU64;

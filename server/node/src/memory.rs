@@ -8,7 +8,7 @@ use crate::Node;
 use holdfast_api::grpc::status::space_low;
 use holdfast_config::MemoryLimit;
 use holdfast_runtime::diagnostics::LogLimiter;
-use holdfast_state::{StateMemory, Tenant};
+use holdfast_state::{DroppedIndexes, StateMemory, Tenant};
 use holdfast_storage::level::MEMORY_REFUSALS_LEVEL;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -106,6 +106,14 @@ impl Node {
         // With thousands of tenants, measuring must not take more than a hundredth of the time.
         let interval = MEASURE_INTERVAL_MS.max(tenants.len() as u64 / 100);
         memory.due_at.store(now + interval, Relaxed);
+    }
+
+    /// Drops the indexes, unless a second state fits beside them.
+    pub(crate) fn make_room_for_snapshot(&self) -> Option<DroppedIndexes> {
+        let is_large = self.memory_use().state.bytes > self.config.memory_limit.state_bytes() / 4;
+        let group = &self.raft.group;
+        let dropped = is_large.then(|| group.with_machine(|it| it.machine().drop_indexes()));
+        dropped.map(|(dropped, _indexes)| dropped)
     }
 
     /// Whether the cluster refuses growth for lack of memory. Until an upgrade from a release

@@ -12,7 +12,7 @@ use holdfast_storage::TenantId;
 use tonic::Status;
 
 /// Keeps the index from being unloaded during a call. `None` if the RPC does not need the
-/// index, and for `default`, which is always loaded.
+/// index, and for `default`, which is unloaded only for a snapshot.
 pub(crate) fn pin_index(connection: &Connection, rpc: Rpc) -> Option<IndexPin<'_>> {
     let needs_index = matches!(
         rpc,
@@ -32,12 +32,17 @@ pub(crate) fn pin_index(connection: &Connection, rpc: Rpc) -> Option<IndexPin<'_
             | Rpc::Proclaim
             | Rpc::Resign
     );
-    (needs_index && connection.tenant.id != TenantId::DEFAULT)
-        .then(|| connection.tenant.index.pin())
+    let may_be_unloaded = connection.tenant.id != TenantId::DEFAULT
+        || connection.node().state.tenants.has_dropped_indexes();
+    (needs_index && may_be_unloaded).then(|| connection.tenant.index.pin())
 }
 
 /// Waits until the index is loaded.
 pub(crate) async fn load_index(connection: &Connection) -> Result<(), Status> {
+    if connection.node().state.tenants.has_dropped_indexes() {
+        let message = "etcdserver: this member is behind, and is loading a snapshot";
+        return Err(Status::unavailable(message));
+    }
     let (tenant, lock) = (
         connection.tenant.clone(),
         connection.traffic.index_load.clone(),

@@ -56,8 +56,8 @@ pub use leases::reservation::LeaseReservation;
 pub use leases::rules::LeaseUse;
 pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
-    Applied, ApplyError, Backlogs, Dispatched, INLINE_COST_MAX, IncomingState, InstallFault,
-    Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
+    Applied, ApplyError, Backlogs, Dispatched, DroppedIndexes, INLINE_COST_MAX, IncomingState,
+    InstallFault, Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
     applying_tenant, check_auth_counts, check_stored_level, reset_to_new_cluster,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};

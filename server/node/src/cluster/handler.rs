@@ -484,8 +484,10 @@ impl SnapshotSink for IncomingSnapshotSink {
         let node = &self.node;
         // Build the index on this thread, so that the raft thread is not blocked.
         let options = &node.cluster.machine_options;
-        let state = IncomingState::read(incoming, options, node.state.clock.now())
+        let dropped = node.make_room_for_snapshot();
+        let mut state = IncomingState::read(incoming, options, node.state.clock.now())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        state.in_place_of = dropped;
         if let Some(tenant) = state.omitted_copy(&node.state.tenants) {
             return Err(Status::failed_precondition(format!(
                 "the snapshot omits tenant {}, of which the receiver may have the last good copy; it waits for the sender's repair",

@@ -1,10 +1,11 @@
 //! Replaces the whole state by a received snapshot, while readers continue.
 //!
-//! The slow work, reading the rows and building the index, comes first and touches nothing in use.
-//! Then, under [`Tenants::applying`](crate::Tenants), the store is switched, and after it the state
-//! of each tenant. In between, readers use the old index with the new store. Rows that both stores
-//! have are equal, since a revision is written only once. A reader that misses a row waits for the
-//! lock, and then finds the row or the compaction that removed it.
+//! The slow work, reading the rows and building the index, comes first. It touches nothing in use,
+//! unless [`Machine::drop_indexes`] must make room for it. Then, under
+//! [`Tenants::applying`](crate::Tenants), the store is switched, and after it the state of each
+//! tenant. In between, readers use the old index with the new store. Rows that both stores have are
+//! equal, since a revision is written only once. A reader that misses a row waits for the lock, and
+//! then finds the row or the compaction that removed it.
 
 use super::Machine;
 use super::queued::QueuedCommand;
@@ -18,6 +19,7 @@ use crate::tenant_state::{Tenant, TenantState};
 use crate::watch::{AuthNotice, Message, PermissionChange};
 use holdfast_storage::backend::{IncomingStore, ReplaceError};
 use holdfast_storage::lease::Millis;
+use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::{LogPosition, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,8 +47,22 @@ pub enum InstallFault {
     Store(#[from] ReplaceError),
 }
 
+/// While this exists, no client should load an index: see [`Machine::drop_indexes`].
+pub struct DroppedIndexes {
+    _counted: Arc<()>,
+}
+
+impl Tenants {
+    /// Whether a received state needs the memory of the indexes.
+    pub fn has_dropped_indexes(&self) -> bool {
+        Arc::strong_count(&self.shared.indexes.dropped) > 1
+    }
+}
+
 /// A received store with its state, not yet in use.
 pub struct IncomingState {
+    /// Kept until this state is installed or discarded.
+    pub in_place_of: Option<DroppedIndexes>,
     store: IncomingStore,
     position: LogPosition,
     state: StoredState,
@@ -65,6 +81,7 @@ impl IncomingState {
     ) -> Result<IncomingState, RestoreError> {
         let state = StoredState::read(&incoming.view(), options, now)?;
         Ok(IncomingState {
+            in_place_of: None,
             position: incoming.info.position,
             store: incoming,
             state,
@@ -115,6 +132,20 @@ impl IncomingState {
 }
 
 impl Machine {
+    /// Unloads the indexes to make room for a received state. Also returns them, so that the caller
+    /// can free them without blocking the state machine. If that state is not installed, each is
+    /// loaded again on its next use.
+    pub fn drop_indexes(&mut self) -> (DroppedIndexes, Vec<Mvcc>) {
+        let _counted = self.tenants.shared.indexes.dropped.clone();
+        let idle = self
+            .tenants
+            .all()
+            .into_iter()
+            .filter(|it| !it.lag.has_backlog());
+        let indexes = idle.filter_map(|tenant| tenant.index.take()).collect();
+        (DroppedIndexes { _counted }, indexes)
+    }
+
     /// Replaces the whole state by that of a received snapshot: [`IncomingState::read`] and
     /// [`Machine::install_state`].
     ///
@@ -138,6 +169,7 @@ impl Machine {
     ) -> Result<(), InstallFault> {
         let found = incoming.oldest_index();
         let IncomingState {
+            in_place_of: _dropped,
             store,
             position,
             mut state,

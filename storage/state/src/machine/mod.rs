@@ -31,7 +31,7 @@ pub use auth::check_auth_counts;
 pub use backlogs::Backlogs;
 pub use cost::{INLINE_COST_MAX, WriteCost};
 pub use executor::{Applied, ApplyError, Outcome};
-pub use install::{IncomingState, InstallFault};
+pub use install::{DroppedIndexes, IncomingState, InstallFault};
 pub use members::{check_stored_level, reset_to_new_cluster};
 pub use options::MachineOptions;
 pub use panic_context::applying_tenant;

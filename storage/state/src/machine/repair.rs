@@ -111,6 +111,7 @@ impl Repair {
         if index > store.staged_position().index && !is_planted(Defect::RepairAhead) {
             return Err(RepairError::Ahead);
         }
+        self.drop_old_index();
         let stored = StoredCopy::read(&view, &view.records_of(id)?, id, &self.options, now, true)?;
         if let Some((cause, _)) = stored.quarantine {
             return Err(RepairError::Quarantined(cause));
@@ -135,8 +136,19 @@ impl Repair {
         if takes_records {
             self.begin_replay(stored.state)
         } else {
+            drop(stored);
             self.reload(false, now)
         }
+    }
+
+    /// Makes room for the new index. That of a tenant in quarantine is never used again.
+    fn drop_old_index(&self) {
+        // A snapshot may end the quarantine at any other time.
+        let applying = self.tenants.applying.read();
+        let is_closed = self.tenant.quarantine.is_active();
+        let old = is_closed.then(|| self.tenant.index.write().take());
+        drop(applying);
+        drop(old);
     }
 
     /// Whether all of the tenant's commands after this log index wait in the store.
@@ -169,6 +181,7 @@ impl Repair {
         if scrubs {
             store.scrub(id)?;
         }
+        self.drop_old_index();
         let (view, mut records) = (store.view(), Vec::new());
         for kind in RecordKind::ALL
             .iter()

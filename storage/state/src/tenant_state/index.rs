@@ -122,6 +122,12 @@ impl Index {
     /// Unloads the index and returns it, unless it is empty, too large or not pruned.
     pub(crate) fn unload(&mut self, row_bytes: u64) -> Option<Mvcc> {
         self.reload_micros(row_bytes)?;
+        self.take()
+    }
+
+    /// Unloads the index and returns it, however long it takes to load.
+    pub(crate) fn take(&mut self) -> Option<Mvcc> {
+        self.loaded()?;
         let unloaded = Index::Unloaded(Arc::new(self.summary()));
         match std::mem::replace(self, unloaded) {
             Index::Loaded(mvcc) => Some(mvcc),
@@ -186,6 +192,8 @@ pub(crate) struct Indexes {
     pub(super) bytes: AtomicU64,
     /// The number of loaded indexes.
     pub(super) loaded: AtomicU64,
+    /// Each [`crate::DroppedIndexes`] has a clone.
+    pub(crate) dropped: Arc<()>,
     /// How often an unloaded index was loaded again.
     pub(super) loads: AtomicU64,
 }
@@ -269,6 +277,17 @@ impl TenantIndex {
         self.replaced.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Unloads the index of a state that is about to be replaced, and returns it. It stays if the
+    /// store has rows that it lacks, because it could not be loaded again.
+    pub(crate) fn take(&self) -> Option<Mvcc> {
+        let _pruning = self.pruning.try_lock()?;
+        let mut index = self.write();
+        if self.has_pruned_rows.load(Ordering::Relaxed) {
+            return None;
+        }
+        index.take()
+    }
+
     /// Whether requests or pruning need it now.
     pub(super) fn is_needed(&self) -> bool {
         self.pins.load(Ordering::Relaxed) > 0 || self.has_pruned_rows.load(Ordering::Relaxed)
@@ -309,7 +328,7 @@ impl TenantIndex {
         self.pruned_after
             .store(self.replaced.load(Ordering::Relaxed), Ordering::Relaxed);
         let Index::Loaded(mvcc) = &mut *index else {
-            // Only pruned indexes are unloaded.
+            // Only pruned indexes are unloaded, and those that are about to be replaced.
             return (Vec::new(), true);
         };
         let mark = self.row_pins.lock().prunable();

@@ -9,8 +9,11 @@ use std::sync::atomic::Ordering;
 const TENANT_BYTES: u64 = 16 << 10;
 /// A row's entry in its segment, with the unused capacity of that vector.
 const ROW_BYTES: u64 = 18;
+/// What a key adds to [`holdfast_storage::mvcc::Mvcc::memory_bytes`] if the keys were written in
+/// random order, which leaves the nodes a third empty.
+const SCATTERED_BYTES: u64 = 11;
 /// A key in the index, with its row, but without its name.
-const KEY_BYTES: u64 = 29 + ROW_BYTES;
+const KEY_BYTES: u64 = 29 + SCATTERED_BYTES + ROW_BYTES;
 const REVOCATION_BYTES: u64 = 256;
 
 /// The estimated memory of some tenants' states. An index counts also while it is not loaded,
@@ -41,6 +44,7 @@ impl Tenant {
         let bytes = TENANT_BYTES
             + (index.memory_bytes + leases) as u64
             + index.versions as u64 * ROW_BYTES
+            + (index.keys + index.kept_tombstones.keys) as u64 * SCATTERED_BYTES
             + self.access_memory_bytes();
         let kept = index.kept_tombstones;
         StateMemory {

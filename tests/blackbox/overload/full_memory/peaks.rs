@@ -196,6 +196,27 @@ impl Trial {
         self.end_step("repair").await;
     }
 
+    /// A member that has the full state gets it again.
+    async fn catch_up_by_snapshot(&mut self) {
+        self.cluster.kill(2);
+        for flag in ["catchup-bytes=0", "catchup-entries=1", "count=10"] {
+            self.cluster.add_flag(&format!("--snapshot-{flag}"));
+        }
+        for index in 0..2 {
+            self.cluster.kill(index);
+            self.cluster.launch(index);
+        }
+        self.end_step("restart without a member").await;
+        for _ in 0..100 {
+            self.cluster.admin(0).put(put("k", "")).await.unwrap();
+        }
+        crate::cluster::catchup::cut(&self.cluster, self.cluster.leader().await).await;
+        let before = logged(&self.cluster, 2, "installed a snapshot");
+        self.cluster.launch(2);
+        self.end_step("catch-up by snapshot").await;
+        assert!(logged(&self.cluster, 2, "installed a snapshot") > before);
+    }
+
     async fn roll_back(&mut self) {
         let file = self.site.path("inside.db").display().to_string();
         self.run(&format!("snapshot save {file}"));
@@ -245,11 +266,8 @@ async fn check(filling: Filling) {
     trial.repair().await;
     trial.cluster.replace(2).await;
     trial.end_step("new member").await;
+    trial.catch_up_by_snapshot().await;
     trial.roll_back().await;
-    if filling == Filling::Revisions {
-        // The rollback has dropped them.
-        trial.fill(filling, f64::INFINITY).await;
-    }
     trial.delete_all().await;
 }
 
