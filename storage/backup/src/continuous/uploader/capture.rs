@@ -100,6 +100,10 @@ impl BackupSource {
         let Some((first, present_since)) = first.filter(|(step, _)| is_new(&step.outline)) else {
             return Ok(None);
         };
+        // Without an earlier reading, the creation may have been replayed from long ago.
+        if !uploader.readings.lock().has_one_before(present_since) {
+            return Ok(None);
+        }
         // The tenant had this state before the first reading that finds it.
         let readings = self.shared.readings_after(last.until);
         let found = readings.iter().find(|it| it.cut.number >= present_since);

@@ -43,6 +43,11 @@ impl Readings {
         self.confirmed.range(first..)
     }
 
+    /// Whether a confirmed reading is from before the cut with this number.
+    pub(super) fn has_one_before(&self, cut: u64) -> bool {
+        self.confirmed.front().is_some_and(|it| it.cut.number < cut)
+    }
+
     /// The time of the last confirmed reading.
     pub(super) fn last_time(&self) -> Option<Stamp> {
         self.confirmed.back().map(|it| it.time)
