@@ -184,7 +184,7 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
     set_mode(&path, 0o750);
     let error = open(&path).unwrap_err().to_string();
     assert!(
-        error.contains("has format 9") && error.contains("up to 6"),
+        error.contains("has format 9") && error.contains("up to 7"),
         "{error}"
     );
     fs::write(&format, "holdfast-data 4\n").unwrap();
