@@ -15,13 +15,15 @@ mod imported;
 mod owners;
 mod queue;
 mod record;
+mod results;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use owners::OwnerId;
 pub use record::{LeaseRecord, Owner, RecordError};
-pub use table::{AlreadyGranted, DueLeases, LeaseTable, NotPrimary, Renewal, TimeToLive};
+pub use results::{AlreadyGranted, DueLeases, NotPrimary, Renewal, TimeToLive};
+pub use table::LeaseTable;
 
 /// A time on a monotonic clock of the caller's choice, or a duration, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
