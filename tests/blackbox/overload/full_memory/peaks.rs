@@ -202,6 +202,7 @@ impl Trial {
         for flag in ["catchup-bytes=0", "catchup-entries=1", "count=10"] {
             self.cluster.add_flag(&format!("--snapshot-{flag}"));
         }
+        self.cluster.add_flag("--log-level=debug");
         for index in 0..2 {
             self.cluster.kill(index);
             self.cluster.launch(index);
