@@ -16,6 +16,9 @@ use crate::table::Key;
 
 const MIB: u64 = 1 << 20;
 
+/// A lower setting is a mistake, and one member with it would make the whole cluster refuse writes.
+const LIMIT_MIN: u64 = 32 * MIB;
+
 /// Each setting, the divisor of the limit that gives its default, and its lowest default. From
 /// 4 GiB on, no default changes.
 const SHARES: [(Key, u64, u64); 3] = [
@@ -66,6 +69,11 @@ pub(crate) fn lower_defaults(
     let read = |path: &Path| Some(String::from_utf8_lossy(&read_file(path).ok()?).into_owned());
     let found = [cgroup::memory_limit_bytes(&read), machine_bytes(&read)];
     let key = Key::MemoryLimitBytes;
+    let given: u64 = settings.number(key)?;
+    if (1..LIMIT_MIN).contains(&given) {
+        let reason = format!("it is in bytes, and must be at least {LIMIT_MIN}");
+        return Err(settings.invalid(key, reason));
+    }
     if let Some(limit) = found.into_iter().flatten().min()
         && !settings.is_given(key)
     {

@@ -193,7 +193,7 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
             "holdfastctl tenant usage",
         ),
         "memory_short" | "memory_nearly_full" => (
-            "The largest tenants are refused first. Give each member more memory, or delete and compact:",
+            "The largest tenants are refused first. Give the smallest member more memory, or delete and compact:",
             "holdfastctl tenant usage",
         ),
         "root_key_unavailable" => (

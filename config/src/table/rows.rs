@@ -120,8 +120,8 @@ rows! {
         "Maximum total length of the keys of each tenant, unless its limit of this name is set. Keys are in memory, and \
          deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456").shared();
     MemoryLimitBytes = Row::new(Holdfast, "memory-limit-bytes", Int(0, MAX), "0",
-        "Memory that this member may use. Two fifths of it are for the tenants' keys, revisions, leases and users. The default \
-         is the limit of its cgroup, or the machine's memory if that is less. 0 means no limit.").unit("bytes");
+        "Memory that this member may use. Two fifths of it are for the tenants' keys, revisions, leases and users. If it is \
+         not set, the limit of the cgroup applies, or the machine's memory if that is less. Setting 0 lifts the limit.").unit("bytes");
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share. \
          The default is at most a quarter of the memory limit.")

@@ -98,3 +98,13 @@ fn the_limit_is_the_given_one_or_else_the_lower_of_cgroup_and_machine() {
         assert_eq!(config.memory_budget_bytes, (mib / 4).min(1_024) * MIB);
     }
 }
+
+#[test]
+fn a_limit_that_was_meant_in_mebibytes_is_refused() {
+    let flags = vec!["--memory-limit-bytes=512".to_owned()];
+    let loaded = load("holdfast".as_ref(), flags, [], |_| {
+        Err(io::ErrorKind::NotFound.into())
+    });
+    let error = loaded.unwrap_err().to_string();
+    assert!(error.contains("it is in bytes"), "{error}");
+}

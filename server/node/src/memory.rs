@@ -2,13 +2,14 @@
 //!
 //! As on a full disk, the largest tenants are refused first: a tenant may grow while
 //! `size < 32 × spare`. Commands in flight and several large tenants can use up all that is spare,
-//! so small tenants may go a sixteenth beyond the bound.
+//! so small tenants may go a sixteenth beyond the bound. They always get that sixteenth, also if the
+//! state was above the bound from the start.
 
 use crate::Node;
 use holdfast_api::grpc::status::space_low;
 use holdfast_config::MemoryLimit;
 use holdfast_runtime::diagnostics::LogLimiter;
-use holdfast_state::{DroppedIndexes, StateMemory, Tenant};
+use holdfast_state::{DroppedIndexes, Tenant};
 use holdfast_storage::level::MEMORY_REFUSALS_LEVEL;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -18,6 +19,8 @@ use tonic::{Code, Status};
 const TENANT_BYTES_PER_SPARE: u64 = 32;
 /// A tenant is small if this many of its size fit.
 const SMALL_TENANTS: u64 = 1_024;
+/// The largest write, by the measure of quotas, that a full tenant may make between compactions.
+const SMALL_WRITE_BYTES: u64 = 1_024;
 /// The age of a measurement from which a write repeats it.
 const MEASURE_INTERVAL_MS: u64 = 20;
 
@@ -25,18 +28,40 @@ const MEASURE_INTERVAL_MS: u64 = 20;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUse {
     /// What the tenants take.
-    pub state: StateMemory,
+    pub bytes: u64,
+    /// The part of that which small tenants take.
+    of_small_tenants: u64,
     /// What fits into the smallest voter.
     pub bytes_max: u64,
+    /// The id of that member.
+    pub smallest_voter: u64,
 }
 
 impl MemoryUse {
+    fn new(sizes: impl Iterator<Item = u64>, bytes_max: u64, smallest_voter: u64) -> MemoryUse {
+        let mut all = MemoryUse {
+            bytes_max,
+            smallest_voter,
+            ..MemoryUse::default()
+        };
+        for size in sizes {
+            all.bytes += size;
+            // A tenant that was refused as a small one has just outgrown that size.
+            all.of_small_tenants += if size < 2 * all.small_bytes() {
+                size
+            } else {
+                0
+            };
+        }
+        all
+    }
+
     /// The size from which a tenant may not grow.
-    pub fn tenant_bytes_max(self) -> u64 {
-        let MemoryUse { state, bytes_max } = self;
-        let spare = bytes_max.saturating_sub(state.bytes);
+    fn tenant_bytes_max(self) -> u64 {
+        let spare = self.bytes_max.saturating_sub(self.bytes);
         let threshold = spare.saturating_mul(TENANT_BYTES_PER_SPARE);
-        if state.charged_bytes > bytes_max + bytes_max / 16 {
+        let excess = self.bytes.saturating_sub(self.bytes_max);
+        if excess.min(self.of_small_tenants) > self.bytes_max / 16 {
             return threshold;
         }
         threshold.max(self.small_bytes())
@@ -48,7 +73,7 @@ impl MemoryUse {
 
     /// Whether over 90 % is used.
     pub fn is_nearly_full(self) -> bool {
-        self.state.bytes > self.bytes_max / 10 * 9
+        self.bytes > self.bytes_max / 10 * 9
     }
 }
 
@@ -94,14 +119,14 @@ impl Node {
         }
         let (tenants, members) = (self.state.tenants.all(), self.state.tenants.members());
         let voters = members.voters().into_iter();
-        let limits = voters.map(|id| MemoryLimit::new(self.cluster.net.memory_limit_of(id)));
-        *last = MemoryUse {
-            state: tenants.iter().map(|tenant| tenant.memory()).sum(),
-            bytes_max: limits
-                .fold(self.config.memory_limit, Ord::min)
-                .state_bytes(),
-        };
-        let has_room = last.state.bytes < last.tenant_bytes_max();
+        let limits = voters.map(|id| (MemoryLimit::new(self.cluster.net.memory_limit_of(id)), id));
+        let (limit, id) = limits.fold((self.config.memory_limit, self.identity.member), Ord::min);
+        *last = MemoryUse::new(
+            tenants.iter().map(|it| it.memory_bytes()),
+            limit.state_bytes(),
+            id,
+        );
+        let has_room = last.bytes < last.tenant_bytes_max();
         memory.has_room_for_all.store(has_room, Relaxed);
         // With thousands of tenants, measuring must not take more than a hundredth of the time.
         let interval = MEASURE_INTERVAL_MS.max(tenants.len() as u64 / 100);
@@ -110,7 +135,7 @@ impl Node {
 
     /// Drops the indexes, unless a second state fits beside them.
     pub(crate) fn make_room_for_snapshot(&self) -> Option<DroppedIndexes> {
-        let is_large = self.memory_use().state.bytes > self.config.memory_limit.state_bytes() / 4;
+        let is_large = self.memory_use().bytes > self.config.memory_limit.state_bytes() / 4;
         let group = &self.raft.group;
         let dropped = is_large.then(|| group.with_machine(|it| it.machine().drop_indexes()));
         dropped.map(|(dropped, _indexes)| dropped)
@@ -127,15 +152,19 @@ impl Node {
         self.measure_memory_if_due();
         self.memory.has_room_for_all.load(Relaxed)
             || !self.limits_memory()
-            || tenant.memory().charged_bytes < self.memory_use().tenant_bytes_max()
+            || tenant.memory_bytes() < self.memory_use().tenant_bytes_max()
     }
 
-    /// Checks a write that adds keys, revisions or leases.
+    /// Checks a write that adds keys, revisions or leases, and takes `bytes` of a quota.
     ///
     /// # Errors
     /// The tenant is too large for the spare memory.
-    pub fn check_memory(&self, tenant: &Tenant) -> Result<(), Status> {
-        self.require_memory(tenant, self.has_memory_for(tenant))
+    pub fn check_memory(&self, tenant: &Tenant, bytes: u64) -> Result<(), Status> {
+        let frees_memory = || {
+            let second = 1 + self.memory.started_at.elapsed().as_secs();
+            bytes <= SMALL_WRITE_BYTES && tenant.permits_write_before_compaction(second)
+        };
+        self.require_memory(tenant, self.has_memory_for(tenant) || frees_memory())
     }
 
     /// Checks a change that adds users or roles. An administrator must be able to replace a user
@@ -155,11 +184,10 @@ impl Node {
     /// See [`Node::check_memory`].
     pub fn check_memory_for_rollback(&self, tenant: &Tenant) -> Result<(), Status> {
         let (mut after, staged) = (self.memory_use(), tenant.staged_memory_bytes());
-        let growth = staged.saturating_sub(tenant.memory().bytes);
-        after.state.bytes += growth;
-        let fits = growth == 0
-            || after.state.bytes <= after.bytes_max
-            || staged < after.tenant_bytes_max();
+        let growth = staged.saturating_sub(tenant.memory_bytes());
+        after.bytes += growth;
+        let fits =
+            growth == 0 || after.bytes <= after.bytes_max || staged < after.tenant_bytes_max();
         self.require_memory(tenant, fits || !self.limits_memory())
     }
 
@@ -171,7 +199,7 @@ impl Node {
         if !self.limits_memory() || !self.memory_use().is_nearly_full() {
             return Ok(());
         }
-        let message = "etcdserver: no memory left on the members for another tenant: raise their memory limit, or delete keys or tenants";
+        let message = "etcdserver: no memory left on the members for another tenant: raise their memory limit, or delete keys and compact";
         Err(space_low(Code::ResourceExhausted, message))
     }
 
@@ -183,14 +211,14 @@ impl Node {
             let all = self.memory_use();
             tracing::warn!(
                 tenant = &*tenant.name(),
-                size = tenant.memory().bytes,
-                state = all.state.bytes,
+                size = tenant.memory_bytes(),
+                state = all.bytes,
                 bound = all.bytes_max,
                 suppressed,
                 "memory is short: rejecting puts and new leases of a large tenant; delete and compact, or raise the members' memory limit"
             );
         }
-        let message = "etcdserver: no memory left on the members for a tenant of this size: delete keys or revoke leases, and then compact";
+        let message = "etcdserver: no memory left on the members for a tenant of this size: revoke leases, or delete keys, compact, put any short key and compact again";
         Err(space_low(Code::ResourceExhausted, message))
     }
 }
@@ -201,40 +229,29 @@ mod tests {
 
     const BOUND: u64 = 200 << 20;
 
-    fn tenant_bytes_max(bytes: u64, charged_bytes: u64) -> u64 {
-        let state = StateMemory {
-            bytes,
-            charged_bytes,
-        };
-        MemoryUse {
-            state,
-            bytes_max: BOUND,
-        }
-        .tenant_bytes_max()
-    }
-
     /// Grows a tenant beside others until it is refused, and returns its size.
-    fn fill(others: u64) -> u64 {
-        let is_refused = |own: &u64| *own >= tenant_bytes_max(others + own, others + own);
-        (0..).step_by(1_024).find(is_refused).unwrap()
+    fn fill(others: &[u64]) -> u64 {
+        let is_refused = |own: &u64| {
+            let sizes = others.iter().chain([own]).copied();
+            *own >= MemoryUse::new(sizes, BOUND, 1).tenant_bytes_max()
+        };
+        (0..).step_by(8_192).find(is_refused).unwrap()
     }
 
     #[test]
-    fn large_tenants_stay_within_the_bound_and_leave_room_for_small_ones_which_end_soon_after() {
-        let mut total = fill(0);
-        assert!((BOUND / 100 * 96..BOUND).contains(&total));
-        let mut tenants = 1;
-        while let size @ 1.. = fill(total) {
-            (total, tenants) = (total + size, tenants + 1);
+    fn a_large_tenant_stays_within_the_bound() {
+        assert!((BOUND / 100 * 96..BOUND).contains(&fill(&[])));
+    }
+
+    #[test]
+    fn small_tenants_get_a_sixteenth_however_large_the_others_are() {
+        for large in [fill(&[]), 2 * BOUND] {
+            let mut sizes = vec![large];
+            while let size @ 1.. = fill(&sizes) {
+                sizes.push(size);
+            }
+            let excess = sizes.iter().sum::<u64>() - large.max(BOUND);
+            assert!(sizes.len() > 60 && excess < BOUND / 15, "{sizes:?}");
         }
-        assert!(
-            tenants > 60 && total < BOUND / 100 * 107,
-            "{tenants} {total}"
-        );
-    }
-
-    #[test]
-    fn kept_tombstones_permit_the_small_write_that_their_removal_needs_and_no_refill() {
-        assert_eq!(tenant_bytes_max(2 * BOUND, 0), BOUND / SMALL_TENANTS);
     }
 }

@@ -244,7 +244,7 @@ fn add_store(sampler: &mut Sampler<Node>) {
     sampler.gauge(
         "holdfast_state_memory_bytes",
         "Estimated memory of the keys, revisions, leases and users of all tenants.",
-        |node| node.memory_use().state.bytes,
+        |node| node.memory_use().bytes,
     );
     sampler.gauge(
         "holdfast_state_memory_max_bytes",

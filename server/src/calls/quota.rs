@@ -59,6 +59,7 @@ impl<'a> QuotaCheck<'a> {
         let node = self.node;
         let tenant = self.tenant;
         let (caller, command) = (command.caller(), command.request());
+        node.check_memory(tenant, bytes)?;
         let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
         // A quota of `i64::MAX` only lifts the default quota, so the user's bytes need not be
         // counted.
@@ -141,11 +142,9 @@ impl<'a> QuotaCheck<'a> {
         Err(errors::disk_low(self.node))
     }
 
-    /// Like [`QuotaCheck::check_disk_space`], and also for lack of memory, and while NOSPACE is
-    /// raised.
+    /// Like [`QuotaCheck::check_disk_space`], and also while NOSPACE is raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
         self.check_disk_space()?;
-        self.node.check_memory(self.tenant)?;
         if self.tenant.alarms.has(AlarmKind::NoSpace) {
             return Err(no_space_status(self.tenant));
         }

@@ -141,14 +141,27 @@ fn memory_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
 
 fn memory_nearly_full(node: &Node) -> pb::HealthProblem {
     let used = node.memory_use();
+    if !used.is_nearly_full() {
+        return problem("memory_nearly_full", "", false);
+    }
+    let members = node.state.tenants.members();
+    let member = members.get(used.smallest_voter).map_or("", |it| &it.name);
+    let largest = node
+        .state
+        .tenants
+        .all()
+        .into_iter()
+        .max_by_key(|it| it.memory_bytes());
     let mut summary = format!(
-        "Over 90 % of the {} MiB of memory for state is used",
+        "The state, of which tenant {} has most, takes {} of the {} MiB that fit into member {member}",
+        largest.map(|it| it.name()).unwrap_or_default(),
+        used.bytes >> 20,
         used.bytes_max >> 20
     );
     if !node.limits_memory() {
         summary += ", so puts may be refused after `upgrade finalize`";
     }
-    problem("memory_nearly_full", &summary, used.is_nearly_full())
+    problem("memory_nearly_full", &summary, true)
 }
 
 /// Whether over 90 % of a limit is used.

@@ -222,6 +222,11 @@ impl Mvcc {
         self.root.live()
     }
 
+    /// The number of deleted keys that are not pruned yet.
+    pub fn deleted_keys(&self) -> usize {
+        self.root.sum.keys - self.root.live()
+    }
+
     /// The total length of all keys, with deleted ones that are not pruned yet.
     pub fn key_bytes(&self) -> usize {
         self.key_bytes

@@ -93,7 +93,6 @@ pub use tenant_state::index::{IndexPin, TenantIndex};
 pub use tenant_state::key_bytes::KeyBytesReservation;
 pub use tenant_state::lag::CommandPosition;
 pub use tenant_state::lag::Lag;
-pub use tenant_state::memory::StateMemory;
 pub use tenant_state::quarantine::{CopyState, Quarantine, QuarantineCause, QuarantineReport};
 pub use tenant_state::quota::{
     LEASE_QUOTA_BYTES, SpaceRefusal, SpaceReservation, put_quota_bytes, txn_quota_bytes,

@@ -38,6 +38,7 @@ pub(crate) struct IndexSummary {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) keys: usize,
+    pub(crate) deleted_keys: usize,
     pub(crate) key_bytes: usize,
     pub(crate) versions: usize,
     /// The estimated memory of the loaded index.
@@ -53,6 +54,7 @@ impl IndexSummary {
             revision: mvcc.revision(),
             compacted: mvcc.compacted(),
             keys: mvcc.keys(),
+            deleted_keys: mvcc.deleted_keys(),
             key_bytes: mvcc.key_bytes(),
             versions: mvcc.versions(),
             memory_bytes: mvcc.memory_bytes(),
@@ -74,6 +76,7 @@ impl Index {
             revision,
             compacted,
             keys: 0,
+            deleted_keys: 0,
             key_bytes: 0,
             versions: 0,
             memory_bytes: 0,

@@ -73,6 +73,8 @@ pub(crate) struct Space {
     pub(super) reserved_key_bytes: AtomicU64,
     /// The bytes of keys in the parts of the latest rollback that this process has applied.
     pub(super) staged_key_bytes: AtomicU64,
+    /// See [`crate::Tenant::permits_write_before_compaction`].
+    pub(super) permitted_write_at: AtomicU64,
     /// The bytes of the rows that are not pruned, by writer.
     pub(super) stored: Mutex<BytesByWriter>,
     /// The bytes that this member's commands in flight have reserved.

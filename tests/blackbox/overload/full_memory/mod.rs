@@ -60,6 +60,10 @@ async fn the_smallest_voter_limits_the_largest_tenant_which_can_free_the_memory_
             .contains(REFUSAL)
     );
     wait_for_status(&cluster, "Memory is short, so puts are refused").await;
+    let status = ctl(&cluster, Tenant::Default, "status").1;
+    let status = Vec::from_iter(status.split_whitespace()).join(" ");
+    let blames = ["tenant inside has most", "fit into member m2"];
+    assert!(blames.iter().all(|it| status.contains(it)), "{status}");
     let neighbour = cluster.client(Tenant::Neighbour, 0, "root");
     neighbour.put(put("k", "v")).await.unwrap();
     root.range(get("k")).await.unwrap();
@@ -88,8 +92,8 @@ async fn the_smallest_voter_limits_the_largest_tenant_which_can_free_the_memory_
     let (_, output) = ctl(&cluster, Tenant::Neighbour, &second_copy);
     assert!(output.contains(REFUSAL), "{output}");
 
-    // The first compaction keeps the tombstones of its own revision.
-    let deleted = root.delete(del_range("k", "l")).await.unwrap();
+    // The first compaction keeps the tombstones of its own revision. The tenant stays too large.
+    let deleted = root.delete(del_range("k2", "l")).await.unwrap();
     root.compact_physically(revision(&deleted.header))
         .await
         .unwrap();
@@ -100,7 +104,7 @@ async fn the_smallest_voter_limits_the_largest_tenant_which_can_free_the_memory_
         .unwrap();
     let is_free = async || {
         let used = cluster.metric(0, "holdfast_state_memory_bytes").await;
-        (used < bound / 10.0).then_some(())
+        (used < bound / 2.0).then_some(())
     };
     eventually(PATIENCE, "the memory is free", is_free).await;
     let (code, output) = ctl(&cluster, Tenant::Default, "tenant create new");

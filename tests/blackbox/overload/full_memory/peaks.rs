@@ -249,6 +249,8 @@ impl Trial {
             let written = async || root.put(put("after", "")).await.ok();
             eventually(SLOW, "the tenant writes again", written).await;
         }
+        let is_free = async || (root.status().await.ok()?.db_size_in_use < 1 << 20).then_some(());
+        eventually(SLOW, "the compacted rows are removed", is_free).await;
         self.end_step("compaction").await;
     }
 }
