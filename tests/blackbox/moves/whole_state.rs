@@ -18,7 +18,14 @@ use holdfast_harness::{
 };
 use rand::{RngExt, rngs::StdRng, seq::IteratorRandom};
 use serde_json::Value;
-use std::{fs, future::ready, time::UNIX_EPOCH};
+use std::{
+    fs,
+    future::ready,
+    time::{Duration, UNIX_EPOCH},
+};
+
+/// After this time without uploads, `restore site` takes a cluster for lost.
+const SILENCE: Duration = Duration::from_secs(13);
 
 #[derive(Debug, PartialEq)]
 struct State {
@@ -174,6 +181,7 @@ async fn observe(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
 async fn each_command_restores_one_whole_state_of_the_second_and_keeps_later_revocations() {
     holdfast_only!();
     let (archive, mut random) = (Archive::default(), random());
@@ -204,35 +212,25 @@ async fn each_command_restores_one_whole_state_of_the_second_and_keeps_later_rev
     for flag in archive.flags().into_iter().chain([origins]) {
         rehearsal.cluster.add_flag(&flag);
     }
-    let mut timeline = own_timeline.clone();
+    let (mut timeline, mut checked) = (own_timeline.clone(), Vec::new());
     let mut seconds = seconds.sample(&mut random, if full_size() { 20 } else { 2 });
     seconds.sort_by(|a, b| b.cmp(a));
     for time_ms in seconds.into_iter().map(|second| second * 1_000) {
         let in_second = |it: &&Observed| it.from_ms <= time_ms && it.to_ms > time_ms - 1_000;
         let states = Vec::from_iter(history.iter().filter(in_second).map(|it| &it.state));
         let at = archive.command(&format!("--at={}", time_text(time_ms)));
-        let assert_real = |(state, found): (State, Standing)| {
-            assert!(
-                states.contains(&&state),
-                "{at}: {state:#?} is not in {states:#?}"
-            );
-            assert_eq!(found, standing, "{at}");
-            state
-        };
 
         let before = archive.timelines();
         rehearsal.restore(&format!("restore cluster {at} --timeline={timeline}"));
-        let restored = assert_real(read(&owner_on(&rehearsal, &root).await));
+        let (restored, found) = read(&owner_on(&rehearsal, &root).await);
+        assert!(
+            states.contains(&&restored),
+            "{at}: {restored:#?} is not in {states:#?}"
+        );
+        assert_eq!(found, standing, "{at}");
         let is_new = |id: &String| !before.contains(id);
         let begun = || ready(archive.timelines().into_iter().find(is_new));
         timeline = eventually(3 * PATIENCE, "the rehearsal has a timeline", begun).await;
-
-        let tenant = &restored.name;
-        let flags = format!("{at} --timeline={own_timeline} --tenant={tenant} --accept=backup");
-        outcome(&mut target.restore_site(&flags)).unwrap();
-        target.run(Tenant::Default, &format!("tenant resume {tenant}"));
-        assert_real(read(&owner_on(&target, &root).await));
-        target.erase(tenant).await;
 
         run(&owner, &format!("restore tenant {name} {at} --with-users"));
         let (state, found) = read(&owner);
@@ -241,5 +239,22 @@ async fn each_command_restores_one_whole_state_of_the_second_and_keeps_later_rev
             (&restored.contents, &standing),
             "{at}"
         );
+        checked.push((format!("{at} --timeline={own_timeline}"), restored));
+    }
+
+    archive
+        .wait_current_with(&source, &format!("--timeline={own_timeline}"))
+        .await;
+    (0..3).for_each(|index| source.cluster.kill(index));
+    rehearsal.cluster.kill(0);
+    tokio::time::sleep(SILENCE).await;
+    for (at, expected) in checked {
+        let tenant = &expected.name;
+        let flags = format!("{at} --tenant={tenant} --accept=backup");
+        outcome(&mut target.restore_site(&flags)).unwrap();
+        target.run(Tenant::Default, &format!("tenant resume {tenant}"));
+        let (state, found) = read(&owner_on(&target, &root).await);
+        assert_eq!((&state, &found), (&expected, &standing), "{at}");
+        target.erase(tenant).await;
     }
 }
