@@ -98,7 +98,7 @@ impl Trial {
 
     /// Writes through two members until they refuse, or the state has this share of its bound.
     async fn fill(&self, filling: Filling, share: f64) {
-        let writers = if filling == Filling::Leases { 256 } else { 8 };
+        let writers = if filling == Filling::Leases { 96 } else { 8 };
         let clients = [0, 1].map(|at| (self.cluster.raw(at), self.cluster.admin(at)));
         let write = async |(root, admin): &(Raw, Raw)| loop {
             let round = self.rounds.fetch_add(1, Ordering::Relaxed);
@@ -175,6 +175,7 @@ impl Trial {
         (0..3).for_each(|index| self.cluster.launch(index));
         self.end_step("restart").await;
         eventually(SLOW, "the backups are verified", async || {
+            tokio::time::sleep(Duration::from_secs(1)).await;
             let (leader, elapsed) = (self.cluster.leader().await, started_at.elapsed());
             let age = self
                 .cluster
@@ -276,7 +277,7 @@ async fn check(filling: Filling) {
 
 macro_rules! peaks {
     ($($name:ident: $filling:expr,)*) => {$(
-        #[tokio::test]
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         #[ignore = "fills the memory of three members"]
         async fn $name() {
             holdfast_only!();
