@@ -2,11 +2,11 @@
 //! limit. That is 512 MiB, or `HOLDFAST_MEMORY_MIB`.
 
 use super::REFUSAL;
-use crate::damage::{ctl, flip_last, logged};
+use crate::damage::{flip_last, logged};
 use holdfast_harness::{
     MIB, Raw, RawWatch, anonymous_rss_bytes,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, holdfast_only, peak_rss_bytes,
+    eventually, holdfast_only, outcome, peak_rss_bytes,
     security::Site,
     watch_prefix,
     wire::{del_range, get, in_groups, put, put_leased},
@@ -163,8 +163,14 @@ impl Trial {
     }
 
     fn run(&self, line: &str) {
-        let (code, output) = ctl(&self.cluster, Tenant::Inside, line);
-        assert_eq!(code, 0, "{output}");
+        let flags = self
+            .cluster
+            .certificates()
+            .client_flags(Tenant::Inside, "root");
+        let mut command = crate::data::ctl(&self.site.path(""), line);
+        command.arg(format!("--endpoints={}", self.cluster.member(0).endpoint()));
+        command.arg(format!("--command-timeout={}s", SLOW.as_secs()));
+        outcome(command.args(flags)).unwrap();
     }
 
     /// With a new key, the leader makes full backups of all tenants, and verifies them.
@@ -268,8 +274,10 @@ async fn check(filling: Filling) {
     trial.end_step("catch-up from the log").await;
     trial.restart_and_back_up().await;
     trial.repair().await;
-    trial.cluster.replace(2).await;
+    let (index, id) = trial.cluster.add_unstarted(false).await;
+    trial.cluster.launch(index);
     trial.end_step("new member").await;
+    trial.cluster.remove(index, id).await;
     trial.catch_up_by_snapshot().await;
     trial.roll_back().await;
     trial.delete_all().await;
