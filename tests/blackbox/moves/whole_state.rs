@@ -195,6 +195,8 @@ async fn each_command_restores_one_whole_state_of_the_second_and_keeps_later_rev
     create_acme(&source, &ca).await;
     write_inputs(&source, &ca, &issuer);
     let owner = owner_on(&source, &root).await;
+    // A rollback refuses the state of a tenant that was never written.
+    run(&owner, "put kept first");
     run(&owner, "snapshot save early.db");
     archive.wait_current(&source).await;
 

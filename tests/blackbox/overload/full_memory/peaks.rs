@@ -169,7 +169,7 @@ impl Trial {
             .client_flags(Tenant::Inside, "root");
         let mut command = crate::data::ctl(&self.site.path(""), line);
         command.arg(format!("--endpoints={}", self.cluster.member(0).endpoint()));
-        command.arg(format!("--command-timeout={}s", SLOW.as_secs()));
+        command.env("ETCDCTL_COMMAND_TIMEOUT", format!("{}s", SLOW.as_secs()));
         outcome(command.args(flags)).unwrap();
     }
 
