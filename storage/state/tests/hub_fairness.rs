@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 const REVISIONS: i64 = 50_000;
 
-/// One put of the key `x` at every revision.
-struct Puts(AtomicI64);
+/// One put of the key `x` at every revision. Before it, revision 2 has `.1` puts of `y`, and `.2`
+/// counts how many of those were read.
+struct Puts(AtomicI64, i64, AtomicI64);
 
 fn row(main: i64, key: &'static [u8]) -> Row {
     Row {
@@ -54,7 +55,9 @@ impl History for Puts {
         visit: &mut dyn FnMut(Row) -> bool,
     ) -> Result<(), String> {
         for main in from..=through {
-            if !visit(row(main, b"x")) {
+            let mut others = (0..if main == 2 { self.1 } else { 0 })
+                .inspect(|_| drop(self.2.fetch_add(1, Ordering::SeqCst)));
+            if !others.all(|_| visit(row(main, b"y"))) || !visit(row(main, b"x")) {
                 break;
             }
         }
@@ -133,13 +136,18 @@ struct World {
 
 impl World {
     fn new(revision: i64) -> World {
-        let (inbox, history) = (Arc::new(Inbox::default()), Arc::new(Puts(revision.into())));
+        World::with_large_revision(revision, 0, 1 << 30)
+    }
+
+    fn with_large_revision(revision: i64, rows: i64, memory: u64) -> World {
+        let history = Arc::new(Puts(revision.into(), rows, 0.into()));
+        let inbox = Arc::new(Inbox::default());
         let limits = HubLimits {
             watches_per_stream: 100_000,
             fragment_bytes: 1 << 20,
             progress_interval: Duration::from_secs(600),
         };
-        let tenant = TenantAccount::new(Ledger::new(|_| 1 << 30, Duration::default));
+        let tenant = TenantAccount::new(Ledger::new(|_| memory, Duration::default));
         World {
             hub: Hub::new(
                 inbox.clone(),
@@ -305,4 +313,26 @@ fn a_catch_up_that_is_split_for_a_small_account_has_every_event() {
     }
     let all = (1..=1_000).map(|main| encode(&row(main, b"x"), None));
     assert_eq!(sink.0.lock()[&0], all.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_revision_is_read_only_as_far_as_its_events_fit_the_account() {
+    let mut world = World::with_large_revision(3, 1_000_000, 8 << 20);
+    let all = world.open(1, &world.alice, vec![KeyRange::All], 2);
+    while world.step() {}
+    assert_eq!((all.events(), world.inbox.load().watches), (0, 0));
+    assert!(world.history.2.load(Ordering::SeqCst) < 200_000);
+}
+
+#[test]
+fn watches_whose_events_exceed_one_round_all_get_a_large_revision_whole() {
+    let mut world = World::with_large_revision(3, 5_000, 1 << 30);
+    let watches = [KeyRange::All, key("x")].into_iter().cycle().take(400);
+    let sink = world.open(1, &world.alice, watches.collect(), 1);
+    while world.step() {}
+    assert_eq!(sink.0.lock().len(), 400);
+    for (id, events) in sink.0.lock().iter() {
+        assert_eq!(events.len(), if id % 2 == 0 { 5_003 } else { 3 });
+        assert_eq!(events[events.len() - 2..], ["x2", "x3"]);
+    }
 }

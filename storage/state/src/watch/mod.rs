@@ -131,11 +131,17 @@ impl Delivery {
     /// The approximate memory of the delivery, in bytes.
     pub fn weight(&self) -> usize {
         let events = match &self.kind {
-            DeliveryKind::Events { events, .. } => events.iter().map(Bytes::len).sum(),
+            DeliveryKind::Events { events, .. } => events.iter().map(memory_of_event).sum(),
             _ => 0,
         };
         events + size_of::<Delivery>()
     }
+}
+
+/// The memory of an encoded event, with its handle, the count of its owners, and the allocator's
+/// rounding. For the deletion of a short key, those are twice the event.
+fn memory_of_event(event: &Bytes) -> usize {
+    event.len() + 72
 }
 
 /// The receiving end of a watch stream.

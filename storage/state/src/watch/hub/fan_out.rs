@@ -10,7 +10,7 @@ use super::shard::{
 use crate::request::response::Refusal;
 use crate::watch::permission::UNREADABLE;
 use crate::watch::{
-    Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest,
+    Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest, memory_of_event,
 };
 use bytes::Bytes;
 use holdfast_storage::planted::{Defect, is_planted};
@@ -171,7 +171,7 @@ impl Shard {
                     unknown.insert(new)
                 }
             };
-            bytes += event.len();
+            bytes += memory_of_event(event);
             events.push(event.clone());
         }
         if bytes > max_bytes {
@@ -213,7 +213,7 @@ fn encode_applied(
 }
 
 /// The length of events in a response, in bytes.
-pub(super) fn encoded_bytes(events: &[Bytes]) -> usize {
+fn encoded_bytes(events: &[Bytes]) -> usize {
     events.iter().map(Bytes::len).sum()
 }
 

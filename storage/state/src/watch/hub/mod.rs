@@ -15,6 +15,7 @@ mod fan_out;
 mod progress;
 mod register;
 mod revoke;
+mod round;
 mod shard;
 mod slab;
 
