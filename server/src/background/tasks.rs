@@ -169,6 +169,13 @@ pub(crate) async fn drive_rollbacks(worker: Arc<Worker>) {
                     is_running = true;
                     continue;
                 }
+                // Pruning is slower than a rollback, and the old and new keys may not both fit.
+                RollbackPhase::Writing
+                    if !tenant.index.is_pruned() && node.memory_use().is_nearly_full() =>
+                {
+                    is_running = true;
+                    continue;
+                }
                 RollbackPhase::Deleting | RollbackPhase::Writing => {
                     RollbackStep::Continue(tenant.revision())
                 }

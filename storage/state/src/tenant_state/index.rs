@@ -364,6 +364,11 @@ impl TenantIndex {
         self.row_pins.lock().prunable() < compacted
     }
 
+    /// Whether the index has no version left that a compaction has made unreadable.
+    pub fn is_pruned(&self) -> bool {
+        self.read().loaded().is_none_or(Mvcc::is_pruned)
+    }
+
     /// Lets the compaction at this revision be pruned. Responses from before it may then be lost.
     pub fn unpin_rows(&self, compacted: i64) {
         self.row_pins.lock().remove_before(compacted);
