@@ -51,7 +51,7 @@ use crate::{
     connect::Client,
     dev_cluster,
     go_syntax::quote,
-    import,
+    migrate,
     output::{self, CommandOutput, Format, Style},
     restore,
 };
@@ -195,12 +195,12 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
 /// Runs a `migrate` command. These commands create their own clients for source and target.
 async fn migrate(globals: &Globals, args: &MigrateArgs, style: Style) -> Result<(), Failure> {
     match &args.command {
-        MigrateCommand::Start(start) => import::start(globals, args, start).await,
-        MigrateCommand::Status => import::status(globals, args, style.format).await,
-        MigrateCommand::Finish(finish) => import::finish(globals, args, finish).await,
+        MigrateCommand::Start(start) => migrate::start(globals, args, start).await,
+        MigrateCommand::Status => migrate::status(globals, args, style.format).await,
+        MigrateCommand::Finish(finish) => migrate::finish(globals, args, finish).await,
         MigrateCommand::Unfence {
             target_is_abandoned,
-        } => import::unfence(globals, args, *target_is_abandoned).await,
+        } => migrate::unfence(globals, args, *target_is_abandoned).await,
     }
 }
 

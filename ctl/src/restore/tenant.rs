@@ -40,7 +40,7 @@ use super::{
 use crate::{
     Failure,
     cli::{Globals, RestoreTenantArgs, RetryArgs},
-    import::{
+    migrate::{
         copy, leases,
         preflight::{self, RequiredLimits},
         rows::{BATCH_BYTES, BATCH_ROWS, RowSender},

@@ -1,7 +1,7 @@
 //! Verifies all contents of a backup.
 
 use crate::file::bolt::{Database, ReadAt};
-use crate::file::import::DatabaseMetadata;
+use crate::file::metadata::DatabaseMetadata;
 use crate::file::rows::{KeptRows, RowReader, kept_rows};
 use crate::file::{BackupError, Origin, Progress, TenantLabel, buckets};
 

@@ -5,7 +5,7 @@
 //! sends those pages first. That is much faster than a temporary copy on disk.
 
 use crate::file::encryption::KeySet;
-use crate::file::export::{ExportError, write_excluding};
+use crate::file::write::{ExportError, write_excluding};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::StoreView;
 use std::io::{self, Seek, SeekFrom, Write};

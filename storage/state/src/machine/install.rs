@@ -9,7 +9,7 @@
 
 use super::Machine;
 use super::queued::QueuedCommand;
-use super::restore::{StoredCopy, StoredState};
+use super::startup::{StoredCopy, StoredState};
 use crate::group_state::Tenants;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;

@@ -22,9 +22,9 @@ mod options;
 mod panic_context;
 mod queued;
 mod repair;
-mod restore;
 mod revocations;
 mod rollback;
+mod startup;
 mod tenants;
 
 pub use auth::check_auth_counts;

@@ -11,7 +11,7 @@ use super::install::hub_messages;
 use super::options::MachineOptions;
 use super::panic_context::PanicContext;
 use super::queued::QueuedCommand;
-use super::restore::{StoredCopy, restore_tenant};
+use super::startup::{StoredCopy, restore_tenant};
 use crate::command::Command;
 use crate::group_state::Tenants;
 use crate::records::error::RestoreError;

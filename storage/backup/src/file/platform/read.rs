@@ -10,7 +10,7 @@ use crate::file::contents::{RowCheck, invalid};
 use crate::file::elements::{number, small_bucket};
 use crate::file::encryption::{Cipher, Header, KeySet};
 use crate::file::error::PlatformError;
-use crate::file::export::write_database;
+use crate::file::write::write_database;
 use crate::file::{Backup, BackupError, Contents, Format, Origin, Progress};
 use bytes::Bytes;
 use holdfast_state::{CopyPath, Registry, ServingState, Validator, staging_id};

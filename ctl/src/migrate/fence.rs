@@ -8,7 +8,7 @@ use holdfast_proto::{
     etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
 
-use super::{failed, migrate::Migration, print_line, side::ImportClient};
+use super::{failed, print_line, side::ImportClient, start::Migration};
 use crate::{
     Failure,
     cli::{Globals, MigrateArgs},

@@ -8,7 +8,7 @@ use holdfast_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{copy, failed, migrate::Migration, side::ImportClient, state::MigrationState};
+use super::{copy, failed, side::ImportClient, start::Migration, state::MigrationState};
 use crate::{
     Failure,
     cli::{Globals, MigrateArgs},

@@ -14,9 +14,8 @@ use holdfast_proto::{
 use tokio::time::Instant;
 
 use super::{
-    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases,
-    migrate::Migration, print_line, rows::RowSender, side::ImportClient, state::MigrationState,
-    users,
+    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases, print_line,
+    rows::RowSender, side::ImportClient, start::Migration, state::MigrationState, users,
 };
 use crate::{
     Failure,

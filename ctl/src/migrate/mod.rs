@@ -15,17 +15,17 @@ mod finish;
 mod follow;
 mod keys;
 pub(crate) mod leases;
-mod migrate;
 pub(crate) mod preflight;
 pub(crate) mod rows;
 pub(crate) mod side;
+mod start;
 mod state;
 mod status;
 pub(crate) mod users;
 
 pub(crate) use fence::unfence;
 pub(crate) use finish::finish;
-pub(crate) use migrate::start;
+pub(crate) use start::start;
 pub(crate) use status::status;
 
 use crate::{Exit, Failure, output};
