@@ -32,6 +32,7 @@ pub enum GapCause {
     Restore,
     Move,
     Removal,
+    Version,
 }
 
 impl GapCause {
@@ -59,6 +60,10 @@ impl GapCause {
             Self::Removal => (
                 "removal",
                 "a member was removed, and cannot be asked for its records",
+            ),
+            Self::Version => (
+                "version",
+                "the records of Holdfast 0.1.0 name neither certificates nor the tenant's UID",
             ),
         }
     }
@@ -190,7 +195,7 @@ impl Coverage {
 
     /// Adds a gap if it is in the filter's period. Merges it into the last gap with the same cause
     /// if they overlap, or if the list is full.
-    fn add(&mut self, cause: GapCause, from: String, to: &str, filter: &Filter) {
+    pub(super) fn add(&mut self, cause: GapCause, from: String, to: &str, filter: &Filter) {
         if !filter.overlaps(&from, to) {
             return;
         }

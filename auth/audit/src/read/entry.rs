@@ -23,7 +23,10 @@ pub struct Entry {
     pub time: String,
     pub(super) tenant: Option<Text>,
     /// The tenant's number; none for `default`.
-    tenant_id: Option<u32>,
+    pub(super) tenant_id: Option<u32>,
+    /// The client's address, and how it was authenticated.
+    pub(super) source: Option<String>,
+    pub(super) auth: Option<String>,
     /// The tenant's UID; none for `default`.
     pub(super) tenant_uid: Option<String>,
     /// See [`crate::PlatformAction::target`].
@@ -93,13 +96,9 @@ impl Entry {
         if chain.iter().any(|begin| line.starts_with(begin)) {
             return None;
         }
-        // A tenant's number alone identifies no tenant, because numbers are reused. Such a record
-        // counts as unreadable, so that a search reports a gap instead of omitting it silently.
-        let parsed = serde_json::from_slice::<Self>(line).ok();
-        let parsed = parsed.filter(|entry| entry.tenant_id.is_none() || entry.tenant_uid.is_some());
         Some(Self {
             line: printable(line),
-            ..parsed.unwrap_or_default()
+            ..serde_json::from_slice(line).unwrap_or_default()
         })
     }
 

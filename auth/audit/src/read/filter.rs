@@ -9,7 +9,7 @@ use super::{
     key_filter::KeyFilter,
     owner::Owner,
 };
-use crate::{record::OutcomeClass, rules::Pattern};
+use crate::{chain::NodeIdentity, record::OutcomeClass, rules::Pattern};
 
 /// Conditions that a request must meet; all given ones must match. An empty filter matches every
 /// request.
@@ -38,10 +38,10 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Returns a matching entry as the owner may read it.
-    pub(super) fn select(&self, entry: Entry) -> Option<Entry> {
+    /// Returns a matching entry as the owner may read it. `writer` is from the header of its file.
+    pub(super) fn select(&self, entry: Entry, writer: Option<&NodeIdentity>) -> Option<Entry> {
         let entry = match &self.owner {
-            Some(owner) => owner.view(entry)?,
+            Some(owner) => owner.view(entry, writer)?,
             None => entry,
         };
         self.matches(&entry).then_some(entry)
@@ -62,6 +62,10 @@ impl Filter {
                 serial.trim_start_matches('0') == wanted.trim_start_matches('0')
             })
         };
+        self.certificate.as_ref().is_none_or(has_serial) && self.matches_but_for_certificate(entry)
+    }
+
+    pub(super) fn matches_but_for_certificate(&self, entry: &Entry) -> bool {
         let name_matches = |pattern: &Option<NamePattern>, name: &Option<Text>| match pattern {
             None => true,
             Some(pattern) => pattern.matches(name.as_ref()),
@@ -75,7 +79,6 @@ impl Filter {
                 Some(OutcomeFilter::Class(class)) => entry.class.as_deref() == Some(class.name()),
                 Some(OutcomeFilter::Code(code)) => entry.outcome.as_deref() == Some(code),
             }
-            && self.certificate.as_ref().is_none_or(has_serial)
             && self.overlaps(&entry.time, &entry.time)
             && self.keys.as_ref().is_none_or(|keys| keys.may_match(entry))
             && self.predicate.is_none_or(|predicate| predicate(entry))

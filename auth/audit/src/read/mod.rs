@@ -4,6 +4,7 @@ mod coverage;
 mod entry;
 mod filter;
 mod key_filter;
+mod old_formats;
 mod opening;
 mod owner;
 mod pages;

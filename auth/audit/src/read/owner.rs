@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::entry::Entry;
-use crate::{PlatformAction, hex, text, timestamp_formatter};
+use crate::{PlatformAction, PublicKey, chain::NodeIdentity, hex, text, timestamp_formatter};
 
 /// The fields of a platform administrator's record that the affected tenant may read, each with its
 /// name in the redacted copy. `object` and `reason` are left out because they can name other
@@ -34,17 +34,26 @@ pub struct Owner {
     pub name: String,
     /// When the tenant was created in this cluster, in seconds since the Unix epoch.
     pub created_at: u64,
+    /// The tenant's number in this cluster.
+    pub id: u32,
+    /// The member's [`crate::AuditorConfig::cluster`].
+    pub cluster: String,
+    /// The member's audit key.
+    pub member_key: PublicKey,
 }
 
 impl Owner {
-    /// Returns what the tenant may read of a record.
-    pub(super) fn view(&self, entry: Entry) -> Option<Entry> {
+    /// Returns what the tenant may read of a record. `writer` is from the header of its file.
+    pub(super) fn view(&self, entry: Entry, writer: Option<&NodeIdentity>) -> Option<Entry> {
         if let Some(target) = &entry.target {
             let is_affected = hex::parse_uid(target) == Some(self.uid)
                 || (target == PlatformAction::ALL_TENANTS && self.existed_at(&entry));
             return is_affected.then(|| self.redact(&entry))?;
         }
-        let is_own = entry.tenant_uid.as_deref().and_then(hex::parse_uid) == Some(self.uid);
+        let is_own = match &entry.tenant_uid {
+            Some(uid) => hex::parse_uid(uid) == Some(self.uid),
+            None => self.has_number_of(&entry, writer),
+        };
         is_own.then_some(entry)
     }
 
@@ -70,7 +79,7 @@ impl Owner {
         Entry::read(&line)
     }
 
-    fn existed_at(&self, entry: &Entry) -> bool {
+    pub(super) fn existed_at(&self, entry: &Entry) -> bool {
         let created = UNIX_EPOCH.checked_add(Duration::from_secs(self.created_at));
         created.is_some_and(|created| entry.time >= timestamp_formatter::text(created))
     }

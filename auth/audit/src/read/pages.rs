@@ -16,15 +16,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ReadError,
-    coverage::Coverage,
+    coverage::{Coverage, GapCause},
     entry::Entry,
     filter::Filter,
     opening::{open_current_and_list_rotated, open_if_exists},
 };
 use crate::{
+    chain::NodeIdentity,
     line::CopiedLine,
     lines::{LineShape, Lines},
-    sink::names::{self, READABLE_RETAINED_LOGS},
+    sink::{
+        names::{self, READABLE_RETAINED_LOGS},
+        resume,
+    },
 };
 
 /// A page ends when its records have this size.
@@ -161,7 +165,11 @@ impl Cursor {
             // A line is either an entry, or a line of the chain that tells the block number.
             if let Some(entry) = Entry::read(&reader.line) {
                 self.coverage.observe(&entry, filter);
-                if let Some(entry) = filter.select(entry) {
+                if filter.is_undecidable(&entry, reader.writer.as_ref()) {
+                    self.coverage
+                        .add(GapCause::Version, String::new(), &entry.time, filter);
+                }
+                if let Some(entry) = filter.select(entry, reader.writer.as_ref()) {
                     page.push(entry);
                 }
             } else if let Ok(boundary) = serde_json::from_slice::<BlockBoundary>(&reader.line) {
@@ -219,7 +227,8 @@ impl Cursor {
                     logs.remove(first).0.unread();
                 }
             } else if !reader.position.is_duplicate {
-                *next = Entry::read(&reader.line).and_then(|entry| filter.select(entry));
+                *next = Entry::read(&reader.line)
+                    .and_then(|entry| filter.select(entry, reader.writer.as_ref()));
             }
         }
         // The page is full. The next page must find the matches again that were not returned.
@@ -237,6 +246,8 @@ struct LogReader<'a> {
     position: &'a mut LogPosition,
     path: Arc<Path>,
     lines: Option<Lines<File>>,
+    /// The member that has written the open file, unless its header is damaged.
+    writer: Option<NodeIdentity>,
     /// The last line, without its newline. Empty between files, and for a line that is too long.
     line: Vec<u8>,
 }
@@ -248,6 +259,7 @@ impl<'a> LogReader<'a> {
             position,
             path: current.into(),
             lines: None,
+            writer: None,
             line: Vec::new(),
         }
     }
@@ -294,9 +306,11 @@ impl<'a> LogReader<'a> {
                 break;
             }
         }
-        let Some(file) = file else {
+        let Some(mut file) = file else {
             return Ok(false);
         };
+        self.writer = resume::header(&mut file).ok().map(|header| header.identity);
+        file.rewind().map_err(ReadError::at(&self.path))?;
         let lines = self
             .position
             .seek(file)

@@ -11,7 +11,7 @@
 mod file;
 pub(crate) mod private_file;
 mod reserve;
-mod resume;
+pub(crate) mod resume;
 mod stream;
 mod syslog;
 

@@ -177,7 +177,10 @@ fn owner(node: &Node, tenant: &Tenant) -> Option<Owner> {
     Some(Owner {
         uid: tenant.audit_uid()?,
         name: tenant.name().to_string(),
+        id: tenant.id.0,
         created_at: registry.get(tenant.id).map_or(u64::MAX, |it| it.created_at),
+        cluster: format!("{:x}", node.identity.cluster),
+        member_key: node.security.audit_key.public(),
     })
 }
 
