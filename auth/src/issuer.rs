@@ -31,9 +31,8 @@ pub struct Issuer {
     pub groups: Bindings,
     /// Its public keys. Without them, each member fetches the keys.
     pub keys: Option<IssuerKeys>,
-    /// False only for an issuer that was last changed at format level 1, when its clients could
-    /// select the tenant by name alone. A log may begin with such an issuer, but a member refuses
-    /// to serve a state that has one.
+    /// False only for an issuer that was last changed at format level 1. Its clients must select
+    /// the tenant by its UID all the same, but the field decides the results of stored commands.
     pub requires_uid: bool,
 }
 

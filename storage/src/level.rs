@@ -1,13 +1,14 @@
 //! Format levels (`docs/internals/upgrades.md`). A level names all formats that a cluster may
-//! write, and the results of its commands. A program reads the levels from [`OLDEST_LEVEL`] up to
+//! write, and the results of its commands. A member works at the levels from [`OLDEST_LEVEL`] up to
 //! its own newest.
 
 use std::sync::LazyLock;
 
-/// The level of release 0.1.0, which this program refuses. Data that names no level has this one.
+/// The level of release 0.1.0. Data that names no level has this one.
 pub const FIRST_LEVEL: u32 = 1;
 
-/// The oldest level that this program reads. A new cluster begins with it.
+/// The oldest level that this program writes. A new cluster begins with it, and older data is
+/// raised to it.
 pub const OLDEST_LEVEL: u32 = 2;
 
 /// For each level from [`OLDEST_LEVEL`] on, the first release that reads it. Append one to add a
@@ -20,9 +21,6 @@ pub const TIMED_FORCED_ABORT_LEVEL: u32 = 3;
 pub const TIMELINE_CLAIMS_LEVEL: u32 = 3;
 /// From this level on, writes are refused when the state has outgrown the members' memory.
 pub const MEMORY_REFUSALS_LEVEL: u32 = 4;
-
-/// An error names at most this many issuers.
-const NAMED_ISSUERS_MAX: usize = 20;
 
 /// A level above all real ones. Only debug builds know it, and only with [`TEST_LEVEL_VARIABLE`].
 pub const TEST_LEVEL: u32 = OLDEST_LEVEL + RELEASES.len() as u32;
@@ -44,7 +42,7 @@ pub fn first_release(level: u32) -> &'static str {
     known.unwrap_or(&"99.0.0-test")
 }
 
-/// Data needs a newer or an older release than this program.
+/// Data needs a newer release than this program.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LevelError {
     /// The state of a cluster has this level.
@@ -64,21 +62,6 @@ pub enum LevelError {
         /// The [`first_release`] that it names, in printable characters.
         release: String,
     },
-    /// The members have not all published a level that this program reads.
-    #[error(
-        "the cluster has format level 1, which this program does not read: run all members with Holdfast 0.2.0 first, and then `holdfastctl upgrade finalize`"
-    )]
-    OldCluster,
-    /// A snapshot, or the chosen state of an archive, has [`FIRST_LEVEL`].
-    #[error(
-        "the backup has format level 1, which this program does not read: restore it with Holdfast 0.2.0 first, run `holdfastctl upgrade finalize` there, and save a snapshot"
-    )]
-    OldBackup,
-    /// The issuers that were last changed at [`FIRST_LEVEL`], and their tenants.
-    #[error(
-        "this program supports only issuers that require the tenant's UID, and these do not: {0}. Serve their tenants with Holdfast 0.2.0 first, set `require-uid: true` for each issuer in its access file, and run `holdfastctl access apply`. A member that was down meanwhile must catch up with 0.2.0"
-    )]
-    OldIssuers(String),
 }
 
 impl LevelError {
@@ -93,27 +76,12 @@ impl LevelError {
         }
     }
 
-    /// Refuses the issuers in `old`, each of which is named with its tenant.
-    ///
-    /// # Errors
-    /// [`LevelError::OldIssuers`], unless there are none.
-    pub fn check_issuers(old: impl IntoIterator<Item = String>) -> Result<(), LevelError> {
-        let mut old = old.into_iter();
-        let named = Vec::from_iter(old.by_ref().take(NAMED_ISSUERS_MAX)).join(", ");
-        match old.count() {
-            0 if named.is_empty() => Ok(()),
-            0 => Err(LevelError::OldIssuers(named)),
-            more => Err(LevelError::OldIssuers(format!("{named}, and {more} more"))),
-        }
-    }
-
     /// Returns the level of a backup, if this program can read it. Both arguments are untrusted.
     ///
     /// # Errors
-    /// [`LevelError::Backup`], [`LevelError::OldBackup`].
+    /// [`LevelError::Backup`].
     pub fn check_backup(level: u64, release: &[u8]) -> Result<u32, LevelError> {
         match u32::try_from(level) {
-            Ok(..OLDEST_LEVEL) => Err(LevelError::OldBackup),
             Ok(level) if level <= newest_level() => Ok(level),
             _ => Err(LevelError::Backup {
                 level,

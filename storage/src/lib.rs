@@ -13,6 +13,7 @@ pub mod lease;
 pub mod level;
 pub mod log;
 pub mod mvcc;
+pub mod old_formats;
 pub mod planted;
 mod record_kind;
 pub mod snapshot;

@@ -59,7 +59,7 @@ const ARROWS: &[&str] = &[
     "server: api audit auth backup certs config connections consensus doubles login node peer \
      proto replica runtime state storage",
     // ctl/
-    "ctl: audit auth backup certs client config node proto replica runtime state storage",
+    "ctl: api audit auth backup certs client config node proto replica runtime state storage",
     // operator/
     "operator: backup certs client proto runtime state",
     // tests/

@@ -41,6 +41,19 @@ impl AuthState {
             .map(|(name, (_, issuer))| (name, issuer))
     }
 
+    /// Sets [`Issuer::requires_uid`] of all issuers, and returns the names of those that lacked it.
+    /// This is no replicated change, so it is only for a state that is not served yet.
+    pub fn require_uid_of_issuers(&mut self) -> Vec<Arc<str>> {
+        let lacking = self.issuers().filter(|(_, issuer)| !issuer.requires_uid);
+        let names = Vec::from_iter(lacking.map(|(name, _)| name.clone()));
+        for name in &names {
+            if let Some((_, issuer)) = self.issuers.get_mut(name) {
+                Arc::make_mut(issuer).requires_uid = true;
+            }
+        }
+        names
+    }
+
     /// Whether a name has the form `<issuer>:<subject>`, which no user may have.
     pub fn has_issuer_prefix(&self, name: &str) -> bool {
         name.split_once(':')

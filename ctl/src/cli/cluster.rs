@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 use super::pflag::ignored_arguments;
@@ -162,4 +164,17 @@ pub(crate) enum UpgradeCommand {
     /// Raises the cluster's format level, so that the previous release can no longer run in it, or
     /// read its later backups. All members must answer, and run the new release.
     Finalize,
+    /// Convert the data directory of a release that the server no longer opens.
+    ///
+    /// Stop all members first, and convert the directory of each. The old directory is only read.
+    /// The new one has the same member with its keys, log and audit log, and needs as much space.
+    Convert {
+        /// The data directory of the stopped member.
+        old_dir: PathBuf,
+        /// An empty or missing directory, for the member's --data-dir.
+        new_dir: PathBuf,
+        /// If the member has a --wal-dir: an empty or missing directory for its copy.
+        #[arg(long, value_name = "DIR")]
+        wal_dir: Option<PathBuf>,
+    },
 }

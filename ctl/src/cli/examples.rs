@@ -94,6 +94,7 @@ compaction 1000
 defrag --cluster
 upgrade status
 upgrade finalize
+upgrade convert /var/lib/holdfast /var/lib/holdfast-new
 discovery create --size 3
 migrate start --to-tenant acme --from https://old.example:2379 \
     --from-cacert ca.crt --from-cert root.crt --from-key root.key

@@ -156,7 +156,7 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         }
         Command::Encryption(EncryptionCommand::Status) => encryption::status(&context()?).await,
         Command::Encryption(EncryptionCommand::Rotate) => encryption::rotate(&context()?).await,
-        Command::Upgrade(command) => upgrade::run(&context()?, command).await,
+        Command::Upgrade(command) => upgrade::run(context, command).await,
         Command::Profile(ProfileCommand::Upgrade { check }) => {
             profile::upgrade(&context()?, *check).await
         }

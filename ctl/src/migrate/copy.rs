@@ -1,12 +1,16 @@
 //! Copies the history in a snapshot to the target.
 
-use std::{path::Path, sync::Arc};
+use std::{io, path::Path, slice};
 
-use holdfast_backup::file::{Backup, BackupError, HashCheck, Progress, with_progress};
+use holdfast_backup::file::{
+    BackupError, Format, HashCheck, ProgressBar, SnapshotFile, with_progress,
+};
 use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{
-    ImportBeginRequest, ImportFollowRequest, ImportPhase, ImportRow, ImportStatusResponse,
+    ImportBeginRequest, ImportFollowRequest, ImportPhase, ImportStatusResponse,
 };
+use holdfast_state::TenantImage;
+use holdfast_storage::Row;
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{failed, keys::KeyMap, rows::RowSender, side::ImportClient, unrecoverable_error};
@@ -16,16 +20,25 @@ use crate::Failure;
 const CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 8;
 
-/// Verifies a snapshot. Rows that its compaction had yet to remove are left out, so that all
-/// snapshots with that compaction have the same history.
-pub(super) async fn open(path: &Path) -> Result<Backup, Failure> {
-    let owned = path.to_owned();
+/// Verifies a snapshot, and returns its imported keys under their new names. Rows that its
+/// compaction had yet to remove are left out, so that all snapshots with that compaction have the
+/// same history.
+pub(super) async fn open(path: &Path, map: &KeyMap) -> Result<TenantImage, Failure> {
+    let (owned, map) = (path.to_owned(), map.clone());
     let opened = spawn_blocking(move || {
-        let mut backup = with_progress("verifying", |p| {
-            Backup::open(&owned, HashCheck::Required, p)
-        })?;
-        backup.leave_out_compacted_rows()?;
-        Ok(backup)
+        let open = |progress: &_| SnapshotFile::open(&owned, HashCheck::Required, progress);
+        let SnapshotFile {
+            mut image, format, ..
+        } = with_progress("verifying", open)?;
+        // etcd records whether its compaction was finished, so its files have no such rows.
+        if format == Format::Holdfast {
+            image.drop_compacted_rows()?;
+        }
+        image.map_rows(move |row| {
+            let key = map.target_key(&row.key)?;
+            Some(Row { key, ..row })
+        });
+        Ok(image)
     });
     let opened = opened.await.map_err(|error| failed(error.to_string()))?;
     opened.map_err(|error: BackupError| failed(format!("{}: {error}", path.display())))
@@ -53,12 +66,11 @@ pub(super) fn check_target(status: &ImportStatusResponse, source: &str) -> Resul
 pub(super) async fn begin(
     target: &ImportClient<'_>,
     source: &str,
-    backup: &Backup,
+    backup: &TenantImage,
 ) -> Result<(), Failure> {
-    let (_, compacted) = backup.contents.revisions();
     let begin = ImportBeginRequest {
         source: source.to_owned(),
-        source_compacted: compacted,
+        source_compacted: backup.records.compacted.unwrap_or(0),
     };
     let begin = &begin;
     target
@@ -68,12 +80,11 @@ pub(super) async fn begin(
 }
 
 /// Sends all rows that the target lacks.
-pub(super) async fn copy(
-    target: &ImportClient<'_>,
-    backup: &Arc<Backup>,
-    map: &KeyMap,
-) -> Result<(), Failure> {
-    let (revision, compacted) = backup.contents.revisions();
+pub(super) async fn copy(target: &ImportClient<'_>, backup: &TenantImage) -> Result<(), Failure> {
+    let (revision, compacted) = (
+        backup.records.revision,
+        backup.records.compacted.unwrap_or(0),
+    );
     let status = target.status().await?;
     // A copy cannot continue from a newer snapshot that has compacted the next revisions.
     if compacted != status.source_compacted && compacted > status.revision && status.revision > 1 {
@@ -83,20 +94,17 @@ pub(super) async fn copy(
         )));
     }
     let (chunks, mut received) = mpsc::channel(QUEUED_CHUNKS);
-    let (backup, map, after) = (backup.clone(), map.clone(), status.revision);
-    let reading = spawn_blocking(move || {
-        with_progress("copying", |p| read(&backup, p, &map, after, &chunks))
-    });
+    let (backup, after) = (backup.clone(), status.revision);
+    let reading = spawn_blocking(move || read(backup, after, &chunks));
     let mut sender = RowSender::new(target, &status, after);
     while let Some(chunk) = received.recv().await {
-        for row in &chunk {
+        for row in chunk {
             sender.push(row).await?;
         }
     }
     let read = reading.await.map_err(|error| failed(error.to_string()))?;
     read.map_err(|error| failed(format!("cannot read the snapshot again: {error}")))?;
-    sender.complete(revision).await?;
-    sender.flush().await
+    sender.complete(revision).await
 }
 
 /// Lets the target's clients read, and compacts it.
@@ -111,36 +119,20 @@ pub(crate) async fn follow(target: &ImportClient<'_>, compacted: i64) -> Result<
     }
 }
 
-/// Reads the snapshot's imported rows above revision `after`, and sends them to `chunks`.
-fn read(
-    backup: &Backup,
-    progress: &Progress,
-    map: &KeyMap,
-    after: i64,
-    chunks: &mpsc::Sender<Vec<ImportRow>>,
-) -> Result<(), BackupError> {
+/// Reads the rows above revision `after`, and sends them to `chunks`.
+fn read(mut backup: TenantImage, after: i64, chunks: &mpsc::Sender<Vec<Row>>) -> io::Result<()> {
+    let _bar = ProgressBar::of_images("copying", slice::from_mut(&mut backup));
     let send = |chunk| {
-        let sent = chunks.blocking_send(chunk);
-        sent.map_err(|_| BackupError::Io(std::io::ErrorKind::BrokenPipe.into()))
+        chunks
+            .blocking_send(chunk)
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
     };
     let (mut chunk, mut bytes) = (Vec::new(), 0);
-    backup.read_rows(progress, |row| {
-        let key = map.target_key(&row.key);
-        let Some(key) = key.filter(|_| row.revision.main > after) else {
-            return Ok(());
-        };
-        bytes += size_of::<ImportRow>() + key.len() + row.value.len();
-        chunk.push(ImportRow {
-            revision: row.revision.main,
-            sub: row.revision.sub,
-            key,
-            is_deletion: row.tombstone,
-            value: row.value,
-            create_revision: row.create_revision,
-            version: row.version,
-            lease: row.lease,
-            ..ImportRow::default()
-        });
+    backup.rows().read(&mut |row| {
+        if row.revision.main > after {
+            bytes += size_of::<Row>() + row.key.len() + row.value.len();
+            chunk.push(row);
+        }
         if bytes < CHUNK_BYTES {
             return Ok(());
         }

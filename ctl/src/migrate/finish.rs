@@ -6,7 +6,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_backup::file::LeaseTimes;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
     etcdserverpb::{AuthStatusRequest, AuthStatusResponse},
@@ -14,8 +13,9 @@ use holdfast_proto::{
 use tokio::time::Instant;
 
 use super::{
-    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases, print_line,
-    rows::RowSender, side::ImportClient, start::Migration, state::MigrationState, users,
+    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases,
+    leases::LeaseTimes, print_line, rows::RowSender, side::ImportClient, start::Migration,
+    state::MigrationState, users,
 };
 use crate::{
     Failure,
@@ -50,15 +50,14 @@ impl LastChanges<'_> {
         }
         while self.follower.revision < revision {
             for row in self.follower.next(POLL_INTERVAL).await? {
-                self.sender.push(&row).await?;
-                self.last_change = (row.revision, Instant::now());
+                self.last_change = (row.revision.main, Instant::now());
                 match row.lease {
                     0 => self.leased.remove(&row.key),
                     lease => self.leased.insert(Bytes::copy_from_slice(&row.key), lease),
                 };
+                self.sender.push(row).await?;
             }
             self.sender.complete(self.follower.revision).await?;
-            self.sender.flush().await?;
         }
         Ok(())
     }
@@ -157,7 +156,7 @@ impl LastChanges<'_> {
         if !migration.map.is_partial() && have_users_changed(migration, state).await? {
             print_line("Saving another snapshot, because users or roles may have changed.")?;
             let backup = migration.download(state).await?;
-            users::check_target_auth(&migration.target, backup.contents.users().is_enabled).await?;
+            users::check_target_auth(&migration.target, backup.records.auth.is_enabled()).await?;
             migration.copy_users(&backup, state).await?;
             leases = self.wait_for_quiet(migration, args).await?;
         }
@@ -297,7 +296,7 @@ async fn report_late_changes(
             if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {
                 return Err(failed(format!(
                     "a client or the end of a lease has changed the source at revision {}, which the target lacks. See the changes with `watch --prefix '' --rev {0}` on the source",
-                    row.revision
+                    row.revision.main
                 )));
             }
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_client::{ErrorKind, Outcome, status_of_cancel_reason};
 use holdfast_proto::{
-    admin::ImportRow,
     etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
     mvccpb::{Event, event::EventType},
 };
+use holdfast_storage::{Revision, Row};
 use tokio::time::timeout;
 use tonic::{Code, Response, Status, Streaming, metadata::MetadataValue};
 
@@ -52,7 +52,7 @@ impl<'a> ChangeFollower<'a> {
     }
 
     /// The imported rows of the next revisions. Waits at most `wait` for them.
-    pub(super) async fn next(&mut self, wait: Duration) -> Result<Vec<ImportRow>, Failure> {
+    pub(super) async fn next(&mut self, wait: Duration) -> Result<Vec<Row>, Failure> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
@@ -82,7 +82,7 @@ impl<'a> ChangeFollower<'a> {
     fn add_response(
         &mut self,
         message: Result<Option<WatchResponse>, Status>,
-        rows: &mut Vec<ImportRow>,
+        rows: &mut Vec<Row>,
     ) -> Result<Option<String>, Failure> {
         let response = match message {
             Ok(Some(response)) => response,
@@ -119,19 +119,17 @@ impl<'a> ChangeFollower<'a> {
     }
 
     /// The row for an event, if its key is imported. `sub` is the event's index in its revision.
-    fn row(&self, sub: u32, event: &Event) -> Option<ImportRow> {
+    fn row(&self, sub: u32, event: &Event) -> Option<Row> {
         let kv = event.kv.as_ref()?;
-        let deletion = ImportRow {
-            revision: kv.mod_revision,
+        let revision = Revision {
+            main: kv.mod_revision,
             sub,
-            key: self.map.target_key(&kv.key)?,
-            is_deletion: true,
-            ..ImportRow::default()
         };
+        let deletion = Row::tombstone(revision, self.map.target_key(&kv.key)?);
         Some(match event.r#type() {
             EventType::Delete => deletion,
-            EventType::Put => ImportRow {
-                is_deletion: false,
+            EventType::Put => Row {
+                tombstone: false,
                 value: kv.value.clone(),
                 create_revision: kv.create_revision,
                 version: kv.version,

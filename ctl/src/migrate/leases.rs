@@ -6,12 +6,12 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_backup::file::LeaseTimes;
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{ImportFinishRequest, ImportLeasesRequest},
     etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest},
 };
+use holdfast_storage::lease::LeaseRecord;
 
 use super::{keys::KeyMap, side::ImportClient};
 use crate::Failure;
@@ -27,6 +27,34 @@ const GRACE_SECONDS: i64 = 10;
 const SHORT_TTL_SECONDS: u64 = 120;
 /// Remaining times are whole seconds, so a renewal can take this long to show.
 const DETECTION_SECONDS: u64 = 3;
+
+/// A lease without its keys and its owner.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseTimes {
+    pub(super) id: i64,
+    pub(super) ttl_seconds: i64,
+    /// 0, or more than the TTL, for the whole TTL.
+    pub(super) remaining_seconds: i64,
+}
+
+impl LeaseTimes {
+    pub(crate) fn of(id: i64, lease: &LeaseRecord) -> LeaseTimes {
+        LeaseTimes {
+            id,
+            ttl_seconds: lease.ttl_secs,
+            remaining_seconds: lease.checkpoint_secs,
+        }
+    }
+
+    /// A lease with the longest TTL.
+    fn endless(id: i64) -> LeaseTimes {
+        LeaseTimes {
+            id,
+            ttl_seconds: i64::MAX,
+            remaining_seconds: 0,
+        }
+    }
+}
 
 /// The source's leases with the ids `used`. If all keys are imported, also those without keys.
 pub(super) async fn read(

@@ -1,15 +1,15 @@
 //! Finds what would fail or stay behind, before the target is changed.
 
 use std::collections::{BTreeMap, HashMap};
+use std::{io, slice};
 
-use holdfast_backup::file::{
-    Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress,
-};
+use holdfast_backup::file::ProgressBar;
 use holdfast_client::http::Page;
 use holdfast_proto::admin::ImportStatusResponse;
+use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, STEP_ROWS, TenantImage};
 use serde_json::Value;
 
-use super::{failed, keys::KeyMap, print_line, rows::BATCH_ROWS, side::ImportClient, users};
+use super::{failed, keys::KeyMap, print_line, side::ImportClient, users};
 use crate::{
     Failure,
     cli::{Globals, StartArgs},
@@ -78,34 +78,34 @@ pub(crate) fn report(problems: &[String]) -> Result<(), Failure> {
 pub(super) async fn check(
     target: &ImportClient<'_>,
     status: &ImportStatusResponse,
-    backup: &Backup,
+    backup: &TenantImage,
     map: &KeyMap,
     etcd: Option<&Globals>,
     args: &StartArgs,
 ) -> Result<(), Failure> {
-    let (is_whole, source_users) = (!map.is_partial(), backup.contents.users());
-    let (mut needs, too_large) = measure(backup, map)
+    let (is_whole, source_users) = (!map.is_partial(), &backup.records.auth);
+    let (mut needs, too_large) = measure(backup.clone())
         .map_err(|error| failed(format!("cannot read the snapshot again: {error}")))?;
     // Users, roles and leases without keys are copied only if all keys are.
     if is_whole {
         let mut names = users::names(target).await?;
         names
             .users
-            .extend(source_users.users.into_iter().map(|user| user.name));
+            .extend(source_users.users().map(|user| user.name.to_string()));
         names
             .roles
-            .extend(source_users.roles.into_iter().map(|role| role.name));
+            .extend(source_users.spec().roles.keys().map(ToString::to_string));
         needs.require("users", names.users.len());
         needs.require("roles", names.roles.len());
         for limit in ["leases", "--max-leases"] {
-            needs.require(limit, backup.contents.records.leases.len());
+            needs.require(limit, backup.records.leases.len());
         }
     }
     let mut problems = needs.unmet(status);
     problems.extend(too_large.map(|revision| {
         format!("Revision {revision} changes more than {HELD_BYTES_MAX} bytes. Compact the source above it.")
     }));
-    let brings_users = is_whole && source_users.is_enabled;
+    let brings_users = is_whole && source_users.is_enabled();
     if !brings_users && !args.accept_missing_users && users::is_auth_enabled(target).await? {
         problems.push(
             "Authentication is on in the target, but the clients bring no users from the source. They will get `permission denied`. \
@@ -125,37 +125,34 @@ pub(super) async fn check(
 }
 
 /// The limits that the history requires, and the last revision that is too large for any limit.
-fn measure(backup: &Backup, map: &KeyMap) -> Result<(RequiredLimits, Option<i64>), BackupError> {
+fn measure(mut backup: TenantImage) -> io::Result<(RequiredLimits, Option<i64>)> {
     let (mut needs, mut leases, mut too_large) = (RequiredLimits::default(), HashMap::new(), None);
     // The current revision, and the number and size of its rows so far.
     let (mut revision, mut rows, mut bytes) = (0, 0, 0);
     let (mut live_keys, mut key_bytes) = (0, 0);
-    with_progress("checking", |progress| {
-        backup.read_rows(progress, |row| {
-            let Some(key) = map.target_key(&row.key) else {
-                return Ok(());
-            };
-            if row.revision.main != revision {
-                (revision, rows, bytes) = (row.revision.main, 0, 0);
-            }
-            rows += 1;
-            bytes += needs.add_row(key.len(), row.value.len());
-            // The limit applies only to transactions that take several requests.
-            if rows > BATCH_ROWS {
-                needs.require("--max-deleted-keys", rows);
-            }
-            if bytes > HELD_BYTES_MAX {
-                too_large = Some(revision);
-            }
-            // `leases` has every key so far, with `None` for a deleted one. A deleted key still
-            // counts towards `total-key-bytes`, because it stays in the target's index.
-            let before = leases.insert(key.to_vec(), (!row.tombstone).then_some(row.lease));
-            key_bytes += before.map_or(key.len(), |_| 0);
-            live_keys += usize::from(!row.tombstone);
-            live_keys -= usize::from(before.flatten().is_some());
-            needs.require("keys", live_keys);
-            Ok::<_, BackupError>(())
-        })
+    let _bar = ProgressBar::of_images("checking", slice::from_mut(&mut backup));
+    backup.rows().read(&mut |row| {
+        let key = &row.key;
+        if row.revision.main != revision {
+            (revision, rows, bytes) = (row.revision.main, 0, 0);
+        }
+        rows += 1;
+        bytes += needs.add_row(key.len(), row.value.len());
+        // The limit applies only to transactions that take several requests.
+        if rows > STEP_ROWS {
+            needs.require("--max-deleted-keys", rows);
+        }
+        if bytes > HELD_BYTES_MAX {
+            too_large = Some(revision);
+        }
+        // `leases` has every key so far, with `None` for a deleted one. A deleted key still
+        // counts towards `total-key-bytes`, because it stays in the target's index.
+        let before = leases.insert(key.to_vec(), (!row.tombstone).then_some(row.lease));
+        key_bytes += before.map_or(key.len(), |_| 0);
+        live_keys += usize::from(!row.tombstone);
+        live_keys -= usize::from(before.flatten().is_some());
+        needs.require("keys", live_keys);
+        Ok(())
     })?;
     needs.require("total-key-bytes", key_bytes);
     needs.add_leases(leases.into_values().flatten());

@@ -1,13 +1,13 @@
 //! `migrate start`: copies the source's history, and then follows its changes.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use holdfast_backup::file::Backup;
 use holdfast_client::Outcome;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
     etcdserverpb::SnapshotRequest,
 };
+use holdfast_state::TenantImage;
 use tokio::time::Instant;
 
 use super::{
@@ -96,7 +96,7 @@ impl<'a> Migration<'a> {
     }
 
     /// Saves a new snapshot of the source, and verifies it.
-    pub(super) async fn download(&self, state: &MigrationState) -> Result<Backup, Failure> {
+    pub(super) async fn download(&self, state: &MigrationState) -> Result<TenantImage, Failure> {
         state.remove_snapshot()?;
         let (path, mut retries) = (state.snapshot_path(), RetryState::default());
         loop {
@@ -127,14 +127,14 @@ impl<'a> Migration<'a> {
                 Err(status) => return Err(self.source.refused(&status)),
             }
         }
-        copy::open(&path).await
+        copy::open(&path, &self.map).await
     }
 
     /// Copies the users and roles of a snapshot. This is skipped if only one prefix is imported,
     /// because the users of a shared etcd do not belong to the tenant.
     pub(super) async fn copy_users(
         &self,
-        backup: &Backup,
+        backup: &TenantImage,
         state: &mut MigrationState,
     ) -> Result<(), Failure> {
         if self.map.is_partial() {
@@ -142,32 +142,33 @@ impl<'a> Migration<'a> {
                 "Note: With --strip-prefix, users, roles and revocations are not copied.",
             );
         }
-        let source = backup.contents.users();
-        for note in &source.notes {
-            print_line(format!("Note: {note}"))?;
-        }
+        let source = &backup.records.auth;
+        let notes = backup.notes.iter().map(|note| format!("Note: {note}"));
+        notes
+            .chain(users::lost_platform_roles(source))
+            .try_for_each(print_line)?;
         state
             .imported
-            .extend(&source, &users::names(&self.target).await?)?;
+            .extend(source, &users::names(&self.target).await?)?;
         // The names are saved first. After an interruption, the copied users would otherwise look
         // like users that an administrator created in the target.
         state.auth_revision = 0;
         state.save()?;
-        users::prune(&self.target, &source, &state.imported).await?;
-        users::copy(&self.target, &source, &state.imported).await?;
-        if users::copy_revocations(&self.target, &source).await? > 0 {
+        users::prune(&self.target, source, &state.imported).await?;
+        users::copy(&self.target, source, &state.imported).await?;
+        if users::copy_revocations(&self.target, source).await? > 0 {
             let error = holdfast_auth::AuthError::TooManyRevocations;
             return Err(failed(format!(
                 "cannot copy the source's revocations: {error}"
             )));
         }
-        users::copy_issuers(&self.target, &source).await?;
-        if !source.issuers.is_empty() {
+        users::copy_issuers(&self.target, source).await?;
+        if source.issuers().len() > 0 {
             print_line(
                 "Note: An issuer that you remove from the source from now on stays in the target.",
             )?;
         }
-        state.auth_revision = source.revision;
+        state.auth_revision = source.revision();
         state.save()
     }
 
@@ -181,7 +182,7 @@ impl<'a> Migration<'a> {
         let path = state.snapshot_path();
         // The source may have compacted since, so only the same snapshot is sure to fit.
         let backup = if status.phase() == ImportPhase::Copying && path.exists() {
-            copy::open(&path).await?
+            copy::open(&path, &self.map).await?
         } else {
             print_line(format!(
                 "Saving a snapshot of the source to {}.",
@@ -189,18 +190,17 @@ impl<'a> Migration<'a> {
             ))?;
             self.download(state).await?
         };
-        users::check_target_auth(&self.target, backup.contents.users().is_enabled).await?;
+        users::check_target_auth(&self.target, backup.records.auth.is_enabled()).await?;
         if status.phase() == ImportPhase::None {
             let etcd = self.is_from_etcd.then(|| self.source.globals());
             preflight::check(&self.target, status, &backup, &self.map, etcd, start).await?;
         }
-        let (backup, started_at) = (Arc::new(backup), Instant::now());
-        let (revision, compacted) = backup.contents.revisions();
+        let (revision, started_at) = (backup.records.revision, Instant::now());
         print_line(format!("Copying the history up to revision {revision}."))?;
         copy::begin(&self.target, &self.source_id, &backup).await?;
-        copy::copy(&self.target, &backup, &self.map).await?;
+        copy::copy(&self.target, &backup).await?;
         self.copy_users(&backup, state).await?;
-        copy::follow(&self.target, compacted).await?;
+        copy::follow(&self.target, backup.records.compacted.unwrap_or(0)).await?;
         print_line(format!(
             "Copied in {:.1} s.",
             started_at.elapsed().as_secs_f64()
@@ -215,10 +215,9 @@ impl<'a> Migration<'a> {
         let mut checked_at = Instant::now();
         while !sender.has_ended() && status.phase() != ImportPhase::None {
             for row in follower.next(CHECK_INTERVAL).await? {
-                sender.push(&row).await?;
+                sender.push(row).await?;
             }
             sender.complete(follower.revision).await?;
-            sender.flush().await?;
             if checked_at.elapsed() >= CHECK_INTERVAL {
                 status = self.target.status().await?;
                 // Repeat the source's compactions. Otherwise the target's history would grow until

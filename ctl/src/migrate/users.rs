@@ -3,12 +3,13 @@
 //! The target keeps its own `root`, and its authentication switch. So an import never locks its
 //! operator out, and never opens a tenant to everybody.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use holdfast_backup::file::{User, Users};
+use holdfast_api::grpc::access_spec::{revocation_to_wire, to_wire};
+use holdfast_auth::{AuthState, PLATFORM_ADMIN, ROOT};
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
-    admin::{AccessApplyRequest, AccessSpec, RevokeRequest, RoleSpec, UserSpec},
+    admin::{AccessApplyRequest, AccessSpec, RevokeRequest},
     etcdserverpb as pb,
 };
 use prost::Message;
@@ -16,7 +17,6 @@ use prost::Message;
 use super::{failed, print_line, side::ImportClient};
 use crate::Failure;
 
-const ROOT: &str = "root";
 /// Small, because a tenant may have a low limit of the size of requests.
 const PART_BYTES: usize = 32 << 10;
 const REVOCATIONS_PER_PART: usize = 250;
@@ -56,20 +56,21 @@ impl ImportedNames {
     /// exist in the target.
     pub(super) fn extend(
         &mut self,
-        source: &Users,
+        source: &AuthState,
         foreign: &ImportedNames,
     ) -> Result<(), Failure> {
-        let users = source.users.iter().map(|user| &user.name).collect();
-        let roles = source.roles.iter().map(|role| &role.name).collect();
+        let spec = source.spec();
+        let users = spec.users.keys().map(ToString::to_string).collect();
+        let roles = spec.roles.keys().map(ToString::to_string).collect();
         let kinds: [(_, Vec<_>, _, _); 2] = [
             ("User", users, &mut self.users, &foreign.users),
             ("Role", roles, &mut self.roles, &foreign.roles),
         ];
         for (kind, names, own, foreign) in kinds {
-            for name in names.into_iter().filter(|name| *name != ROOT) {
-                if !foreign.contains(name) {
-                    own.insert(name.clone());
-                } else if !own.contains(name) {
+            for name in names.into_iter().filter(|name| name != ROOT) {
+                if !foreign.contains(&name) {
+                    own.insert(name);
+                } else if !own.contains(&name) {
                     print_line(format!(
                         "Note: {kind} {name:?} exists in the target, and stays as it is."
                     ))?;
@@ -77,9 +78,8 @@ impl ImportedNames {
             }
         }
         if source
-            .users
-            .iter()
-            .any(|user| user.name == ROOT && user.password_hash.is_some())
+            .user(ROOT)
+            .is_some_and(|root| root.password.is_some())
         {
             print_line(
                 "Note: The password of root is not copied. Set it with `user passwd root`.",
@@ -87,6 +87,19 @@ impl ImportedNames {
         }
         Ok(())
     }
+}
+
+/// A note for each administrator of the source's platform, who is none of the target's.
+pub(crate) fn lost_platform_roles(source: &AuthState) -> impl Iterator<Item = String> {
+    let users = source
+        .users()
+        .filter(|it| it.roles.contains(PLATFORM_ADMIN));
+    users.map(|it| {
+        format!(
+            "Note: User {:?} does not get the role {PLATFORM_ADMIN}.",
+            it.name
+        )
+    })
 }
 
 /// The names of all users and roles.
@@ -124,13 +137,16 @@ pub(crate) async fn check_target_auth(
 /// Deletes the imported users and roles that [`copy`] cannot make equal to those of the source.
 pub(super) async fn prune(
     target: &ImportClient<'_>,
-    source: &Users,
+    source: &AuthState,
     own: &ImportedNames,
 ) -> Result<(), Failure> {
     let existing = names(target).await?;
-    let users: HashMap<_, _> = source.users.iter().map(|user| (&user.name, user)).collect();
-    let roles: HashMap<_, _> = source.roles.iter().map(|role| (&role.name, role)).collect();
-    for name in own.roles.iter().filter(|name| !roles.contains_key(name)) {
+    let roles = source.spec().roles;
+    for name in own
+        .roles
+        .iter()
+        .filter(|name| !roles.contains_key(name.as_str()))
+    {
         let request = pb::AuthRoleDeleteRequest { role: name.clone() };
         change!(
             target,
@@ -142,10 +158,7 @@ pub(super) async fn prune(
     for name in own.users.intersection(&existing.users) {
         // No call removes a password, so a user without one is deleted, and `copy` creates it
         // again.
-        if users
-            .get(name)
-            .is_none_or(|user| user.password_hash.is_none())
-        {
+        if source.user(name).is_none_or(|user| user.password.is_none()) {
             let request = pb::AuthUserDeleteRequest { name: name.clone() };
             change!(
                 target,
@@ -161,24 +174,20 @@ pub(super) async fn prune(
 /// Creates or updates the imported users and roles that the source has.
 pub(super) async fn copy(
     target: &ImportClient<'_>,
-    source: &Users,
+    source: &AuthState,
     own: &ImportedNames,
 ) -> Result<(), Failure> {
-    let users: Vec<&User> = source
-        .users
-        .iter()
-        .filter(|user| own.users.contains(&user.name))
-        .collect();
-    let roles = source
-        .roles
-        .iter()
-        .filter(|role| own.roles.contains(&role.name))
-        .map(|role| RoleSpec {
-            name: role.name.clone(),
-            permissions: role.permissions.clone(),
-            limits: by_name(&role.limits),
-        });
-    for roles in split_into_parts(roles) {
+    let AccessSpec {
+        mut roles,
+        mut users,
+        ..
+    } = to_wire(&source.spec());
+    roles.retain(|role| own.roles.contains(&role.name));
+    users.retain(|user| own.users.contains(&user.name));
+    for user in &mut users {
+        user.roles.retain(|role| role != PLATFORM_ADMIN);
+    }
+    for roles in split_into_parts(roles.into_iter()) {
         apply(
             target,
             AccessSpec {
@@ -188,12 +197,7 @@ pub(super) async fn copy(
         )
         .await?;
     }
-    let specs = users.iter().map(|user| UserSpec {
-        name: user.name.clone(),
-        roles: user.roles.clone(),
-        limits: by_name(&user.limits),
-    });
-    for users in split_into_parts(specs) {
+    for users in split_into_parts(users.into_iter()) {
         apply(
             target,
             AccessSpec {
@@ -203,12 +207,15 @@ pub(super) async fn copy(
         )
         .await?;
     }
-    for user in users {
-        if let Some(hashed_password) = user.password_hash.clone() {
+    for user in source
+        .users()
+        .filter(|user| own.users.contains(&*user.name))
+    {
+        if let Some(hash) = &user.password {
             let request = pb::AuthUserChangePasswordRequest {
-                name: user.name.clone(),
+                name: user.name.to_string(),
                 password: String::new(),
-                hashed_password,
+                hashed_password: hash.as_str().to_owned(),
             };
             change!(target, auth.user_change_password, request, None);
         }
@@ -220,13 +227,14 @@ pub(super) async fn copy(
 /// Returns how many were in the parts that a full list has refused.
 pub(crate) async fn copy_revocations(
     target: &ImportClient<'_>,
-    source: &Users,
+    source: &AuthState,
 ) -> Result<usize, Failure> {
     let mut left_out = 0;
-    for targets in source
-        .revocations
+    // In this order, a list that becomes full accepts all.
+    let revocations = source.revocations_for_copy();
+    for targets in revocations
         .chunks(REVOCATIONS_PER_PART)
-        .flat_map(|some| split_into_parts(some.iter().cloned()))
+        .flat_map(|some| split_into_parts(some.iter().map(|it| revocation_to_wire(&it.target))))
     {
         let request = &RevokeRequest {
             targets,
@@ -252,8 +260,11 @@ pub(crate) async fn copy_revocations(
 }
 
 /// Gives the target the issuers of the source. They replace those of the same names.
-pub(super) async fn copy_issuers(target: &ImportClient<'_>, source: &Users) -> Result<(), Failure> {
-    for issuers in split_into_parts(source.issuers.iter().cloned()) {
+pub(super) async fn copy_issuers(
+    target: &ImportClient<'_>,
+    source: &AuthState,
+) -> Result<(), Failure> {
+    for issuers in split_into_parts(to_wire(&source.spec()).issuers.into_iter()) {
         apply(
             target,
             AccessSpec {
@@ -289,11 +300,4 @@ fn split_into_parts<T: Message>(items: impl Iterator<Item = T>) -> Vec<Vec<T>> {
         }
     }
     parts
-}
-
-fn by_name(limits: &[(&str, i64)]) -> HashMap<String, i64> {
-    limits
-        .iter()
-        .map(|(limit, value)| ((*limit).to_owned(), *value))
-        .collect()
 }

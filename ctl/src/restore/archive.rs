@@ -1,21 +1,17 @@
 //! Reads one state of an archive.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
-use holdfast_auth::AuthState;
 use holdfast_backup::{
-    continuous::{
-        Archive, ArchiveError, Downloaded, Recovered, Recovery, RestoredAccess, Target, Wanted,
-        time_text,
-    },
+    continuous::{Archive, ArchiveError, Recovery, Target, Wanted, time_text},
     file::ProgressBar,
 };
-use holdfast_state::{Registry, TenantRecord, TenantUid};
+use holdfast_state::{Origin, Registry, TenantImage, TenantRecord, TenantUid};
 use holdfast_storage::TenantId;
 
 use super::{
     Error,
-    found::{Found, Selection, Tenant, Timeline},
+    found::{Found, Selection, Timeline},
     in_parallel, later, runtime, summary,
 };
 
@@ -37,7 +33,11 @@ pub(super) fn read(
     records.sort_by_key(|(id, _)| *id);
     let uids = Vec::from_iter(records.iter().map(|(_, record)| record.uid));
     if selection.needs_platform_revocations && !uids.contains(&TenantUid::default()) {
-        found.excluded_default = Some(RestoredAccess::new(TenantUid::default(), AuthState::new()));
+        found.excluded_default = Some(TenantImage::of_reset(
+            TenantId::DEFAULT,
+            1,
+            Origin::default(),
+        )?);
     }
     let has_others = [&recovery.later, &recovery.parallel]
         .iter()
@@ -46,11 +46,15 @@ pub(super) fn read(
     let progress = recovery.archive.downloaded.clone();
     progress.begin(recovery.download_bytes(&uids, target));
     let _bar = ProgressBar::show("downloading", progress);
-    for batch in recovery.batches(&uids, target) {
-        let downloaded = runtime.block_on(recovery.download(&batch, target))?;
-        let results = in_parallel(records.drain(..batch.len()).collect(), |(id, record)| {
-            let name = record.name.clone();
-            read_tenant(&recovery, &downloaded, id, record).map_err(|it| (name, it.to_string()))
+    let batches = recovery.batches(&uids, target);
+    for batch in &batches {
+        let mut downloaded = runtime.block_on(recovery.download(batch, target))?;
+        downloaded.copies_rows = batches.len() > 1;
+        let results = in_parallel(records.drain(..batch.len()).collect(), |(id, settings)| {
+            let recovered = recovery.recover(settings.uid, &downloaded);
+            let mut image = recovered.map_err(|it| (settings.name.clone(), it.to_string()))?;
+            (image.id, image.settings) = (id, settings);
+            Ok(image)
         });
         let first = found.tenants.len();
         for result in results {
@@ -61,14 +65,10 @@ pub(super) fn read(
         }
         if has_later {
             let tenants = &mut found.tenants[first..];
-            runtime.block_on(later::apply_revocations(
-                &recovery,
-                tenants,
-                Some(&downloaded),
-            ))?;
+            runtime.block_on(recovery.apply_later_access(tenants, Some(&downloaded)))?;
         }
     }
-    runtime.block_on(later::apply_platform_revocations(&recovery, &mut found))?;
+    runtime.block_on(recovery.apply_later_access(found.excluded_default.as_mut_slice(), None))?;
     if found.registry.is_some() {
         let tenants = &mut found.tenants;
         if let Target::Second(second) = target {
@@ -210,43 +210,4 @@ fn find(recovery: &Recovery, registry: Option<&Registry>, name: &str) -> Result<
         (Some(uid), _) => Ok(uid),
         (None, last) => Ok(last?),
     }
-}
-
-fn read_tenant(
-    recovery: &Recovery,
-    downloaded: &Downloaded,
-    id: TenantId,
-    record: TenantRecord,
-) -> Result<Tenant, ArchiveError> {
-    let recovered = recovery.recover(record.uid, downloaded)?;
-    let contents = recovered.backup.contents.clone();
-    Ok(Tenant {
-        time_text: describe_time(&recovered),
-        time_ms: recovered.time_ms.unwrap_or(recovered.records_time_ms),
-        archived: Some((recovered.number, recovered.records_time_ms)),
-        other_records: recovered.other_records,
-        serving: recovered.serving,
-        lacks_keys: recovered.is_importing,
-        file: Some(Arc::new(recovered.backup)),
-        ..Tenant::new(id, record, contents)
-    })
-}
-
-fn describe_time(recovered: &Recovered) -> String {
-    let mut text = String::new();
-    text.extend(
-        recovered
-            .time_ms
-            .map(|time| format!(", as of {}", time_text(time))),
-    );
-    if recovered.time_ms != Some(recovered.records_time_ms) {
-        text += &format!(
-            "; users, roles and leases as of {}",
-            time_text(recovered.records_time_ms)
-        );
-    }
-    if recovered.is_interrupted {
-        text += "; it was in quarantine then, and later changes have no backup";
-    }
-    text
 }

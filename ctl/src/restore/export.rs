@@ -5,18 +5,16 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::OpenOptionsExt,
     path::Path,
+    slice,
 };
 
-use holdfast_backup::file::{Backup, TenantLabel, append_hash, with_progress, write_labelled_rows};
+use holdfast_backup::file::{ProgressBar, append_hash, write_image};
 use holdfast_runtime::files::sync_parent;
+use holdfast_state::{TenantImage, TenantLabel};
 use holdfast_storage::TenantId;
 
 use super::{
-    downloads,
-    downloads::Downloads,
-    failed_at, failure,
-    found::{Selection, Tenant},
-    on_thread, print,
+    downloads, downloads::Downloads, failed_at, failure, found::Selection, on_thread, print,
     source::Source,
 };
 use crate::{Failure, cli::ExportArgs};
@@ -37,9 +35,9 @@ pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
     let directory = downloads.directory();
     on_thread(move || {
         downloads::create(&directory)?;
-        let (tenant, file) = source.read_one(&selection, &directory)?;
+        let tenant = source.read_one(&selection, &directory)?;
         let part = directory.join("snapshot");
-        write(tenant, &file, &part)
+        write(tenant, &part)
             .and_then(|()| publish(&part, &output))
             .map_err(|error| failed_at(&output, error))?;
         print(format!("Snapshot saved at {}", output.display()));
@@ -48,9 +46,7 @@ pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
     .await
 }
 
-/// Writes a new file, because the tenant may have later revocations than `rows`, which may also
-/// have other tenants.
-fn write(tenant: Tenant, rows: &Backup, path: &Path) -> io::Result<()> {
+fn write(mut tenant: TenantImage, path: &Path) -> io::Result<()> {
     let mut options = File::options();
     let file = options
         .read(true)
@@ -59,23 +55,16 @@ fn write(tenant: Tenant, rows: &Backup, path: &Path) -> io::Result<()> {
         .mode(0o600)
         .open(path)?;
     // The only tenant of a file has the record of `default`, whichever it is.
-    let has_record = tenant.archived.is_some() || tenant.id != TenantId::DEFAULT;
-    let label = tenant.contents.tenant.or(has_record.then_some(TenantLabel {
-        uid: tenant.record.uid,
-        name: tenant.record.name,
-        is_archived: tenant.archived.is_some(),
-    }));
-    with_progress("writing", |progress| {
-        write_labelled_rows(
-            tenant.contents.records,
-            (tenant.contents.origin, label),
-            &file,
-            |add| {
-                let read = rows.read_rows(progress, |row| Ok::<_, super::Error>(add(row)?));
-                read.map_err(io::Error::other)
-            },
-        )
-    })?;
+    let is_archived = tenant.origin.archived.is_some();
+    if is_archived || tenant.id != TenantId::DEFAULT {
+        tenant.origin.label = Some(TenantLabel {
+            uid: tenant.settings.uid,
+            name: tenant.settings.name.clone(),
+            is_archived,
+        });
+    }
+    let _bar = ProgressBar::of_images("writing", slice::from_mut(&mut tenant));
+    write_image(&tenant, &file)?;
     append_hash(&file)?;
     file.sync_all()
 }

@@ -6,57 +6,21 @@
 
 use std::{collections::HashMap, path::Path};
 
-use holdfast_backup::continuous::{
-    Archive, ArchiveError, Downloaded, LastReadable, Recovery, RestoredAccess, Wanted,
-};
-use holdfast_state::{MovePhase, TenantRecord, TenantUid};
+use holdfast_backup::continuous::{Archive, ArchiveError, LastReadable, Recovery, Wanted};
+use holdfast_state::{MovePhase, TenantImage, TenantRecord, TenantUid};
 use holdfast_storage::TenantId;
 
-use super::found::{Found, Tenant};
-
-/// Gives tenants their later revocations. `downloaded` has chains of `recovery` that may help.
-pub(super) async fn apply_revocations(
-    recovery: &Recovery,
-    tenants: &mut [Tenant],
-    downloaded: Option<&Downloaded>,
-) -> Result<(), ArchiveError> {
-    let access = |tenant: &Tenant| {
-        let label = tenant.contents.tenant.as_ref();
-        let uid = label.map_or(tenant.record.uid, |label| label.uid);
-        RestoredAccess {
-            number: tenant.archived.map(|(number, _)| number),
-            time_ms: tenant.archived.map_or(0, |(_, time_ms)| time_ms),
-            ..RestoredAccess::new(uid, tenant.contents.records.auth.clone())
-        }
-    };
-    let mut all = Vec::from_iter(tenants.iter().map(access));
-    recovery.apply_later_access(&mut all, downloaded).await?;
-    for (tenant, access) in tenants.iter_mut().zip(all) {
-        tenant.contents.records.auth = access.auth;
-        tenant.contents.notes.extend(access.notes);
-        tenant.doubts.extend(access.doubts);
-    }
-    Ok(())
-}
-
-/// Does the same for the tenant `default` of a cluster that is restored without it.
-pub(super) async fn apply_platform_revocations(
-    recovery: &Recovery,
-    found: &mut Found,
-) -> Result<(), ArchiveError> {
-    let platform = found.excluded_default.as_mut_slice();
-    recovery.apply_later_access(platform, None).await
-}
+use super::found::Found;
 
 /// Gives the tenants of an earlier second their last readable CAs and mode in its timeline.
 pub(super) async fn take_last_settings(
     recovery: &Recovery,
-    tenants: &mut [Tenant],
+    tenants: &mut [TenantImage],
     time_ms: u64,
 ) -> Result<(), ArchiveError> {
     let all = recovery.last_records(time_ms).await?;
     for tenant in tenants.iter_mut().filter(|it| it.id != TenantId::DEFAULT) {
-        let record = &mut tenant.record;
+        let record = &mut tenant.settings;
         if let Some(last) = all.value.get(&record.uid) {
             record.client_cas.clone_from(&last.client_cas);
             record.accepts_platform_ca = last.accepts_platform_ca;
@@ -73,15 +37,15 @@ pub(super) async fn take_last_settings(
 pub(super) async fn compare_settings(
     recovery: &Recovery,
     timelines: impl Iterator<Item = &Recovery>,
-    tenants: &mut [Tenant],
+    tenants: &mut [TenantImage],
 ) -> Result<(), ArchiveError> {
     for timeline in timelines {
         let all = timeline.last_records(u64::MAX).await?;
         let name = recovery.name_of_timeline(timeline);
         for tenant in tenants.iter_mut().filter(|it| it.id != TenantId::DEFAULT) {
             // A restore may have left the tenant out.
-            if !timeline.name_of(tenant.record.uid).is_empty() {
-                let doubt = doubt_at_end(&tenant.record, timeline, &all, &name);
+            if !timeline.name_of(tenant.settings.uid).is_empty() {
+                let doubt = doubt_at_end(&tenant.settings, timeline, &all, &name);
                 tenant.doubts.extend(doubt);
             }
         }
@@ -120,23 +84,27 @@ pub(super) async fn follow_snapshot(
     wanted: &Wanted,
     directory: &Path,
 ) -> Result<(), ArchiveError> {
-    let Some(file) = found.snapshot.as_ref().map(|file| &file.contents) else {
+    let Some(file) = &found.file else {
         return Ok(());
     };
     // A file of etcd, or of an unnamed tenant, has no history there.
-    if file.origin.cluster_id == 0 || (file.tenant.is_none() && found.registry.is_none()) {
+    if file.cluster_id == 0 || (file.label.is_none() && found.registry.is_none()) {
         return Ok(());
     }
-    let opened = Recovery::of_cluster(archive, file.origin.cluster_id, wanted, directory);
+    let opened = Recovery::of_cluster(archive, file.cluster_id, wanted, directory);
     let Some(recovery) = opened.await? else {
-        if file.tenant.as_ref().is_some_and(|it| it.is_archived) {
+        if file.label.as_ref().is_some_and(|it| it.is_archived) {
             let text = "the file's cluster had a continuous backup, but that is not here";
             return Err(ArchiveError::NotFound(text.to_owned()));
         }
         return Ok(());
     };
-    apply_revocations(&recovery, &mut found.tenants, None).await?;
-    apply_platform_revocations(&recovery, found).await?;
+    for tenants in [
+        &mut found.tenants[..],
+        found.excluded_default.as_mut_slice(),
+    ] {
+        recovery.apply_later_access(tenants, None).await?;
+    }
     let last = recovery.later.last().unwrap_or(&recovery);
     compare_settings(&recovery, [last].into_iter(), &mut found.tenants).await?;
     found.heading += &format!("Its revocations follow timeline {}.\n", recovery.head);

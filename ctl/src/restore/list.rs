@@ -22,14 +22,12 @@ async fn describe(
     (timeline, tenant): (Option<&str>, Option<&str>),
     is_json: bool,
 ) -> Result<String, Error> {
-    let ids = match timeline {
-        Some(id) => vec![id.to_owned()],
-        None => archive.timelines().await?,
-    };
+    let mut found = archive.manifests().await?;
+    found.retain(|id, _| timeline.is_none_or(|named| named == id));
     let (mut timelines, mut failures) = (Vec::new(), Vec::new());
     let mut damages = HashMap::new();
-    for id in ids {
-        match archive.manifest_and_damage(&id).await {
+    for (id, manifest) in found {
+        match manifest {
             Ok((manifest, damage)) => {
                 damages.extend(damage.map(|error| (id.clone(), error.to_string())));
                 timelines.push((id, manifest));
@@ -79,23 +77,15 @@ async fn describe(
             }));
         }
     }
-    let old = archive.old_backups_until().await?.map(|until| {
-        let until = (until > 0).then(|| format!(" until {}", time_text(until)));
-        format!(
-            "There are backups of Holdfast 0.2.0{}, which only that release reads.",
-            until.unwrap_or_default()
-        )
-    });
     match is_json {
         _ if !failures.is_empty() => {
             Err(format!("the backups are incomplete:\n{text}{}", failures.join("\n")).into())
         }
-        _ if all.is_empty() => Err(old
-            .filter(|_| timelines.is_empty())
-            .unwrap_or("--backup-url has no backups, or none of --tenant".to_owned())
-            .into()),
+        _ if all.is_empty() => {
+            Err("--backup-url has no backups, or none of --timeline or --tenant".into())
+        }
         true => Ok(format!("{}\n", json!({"timelines": all}))),
-        false => Ok(text + &old.unwrap_or_default()),
+        false => Ok(text),
     }
 }
 

@@ -14,19 +14,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_backup::{
-    continuous::{Archive, unix_ms},
-    file::{BackupError, Progress},
-};
+use holdfast_backup::continuous::{Archive, unix_ms};
 use holdfast_certs::{CaCertificate, EkuPolicy, PeerTls, PeerTlsSettings};
 use holdfast_node::{
     bootstrap::settings::read_file,
     cluster::fleet_client::{FleetConnection, new_move_id},
 };
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
-use holdfast_replica::moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
-use holdfast_state::{MovePhase, TenantMode, TenantUid, raised_revision, renumbered_key};
-use holdfast_storage::TenantId;
+use holdfast_replica::moves::{MoveError, Risk, SiteRestore};
+use holdfast_state::{MovePhase, TenantImage, TenantMode, TenantUid, raised_revision};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
@@ -34,8 +30,8 @@ use super::{
     DRY_RUN_MESSAGE, Error,
     downloads::Downloads,
     failure,
-    found::{Found, Selection, Tenant},
-    in_parallel, now_ms, on_thread, print, runtime, snapshot,
+    found::{Found, Selection, check_has_keys},
+    in_parallel, now_ms, on_thread, print, runtime,
     source::{Location, Source},
 };
 use crate::{
@@ -120,14 +116,13 @@ impl SiteRun {
         let interval_ms = serving.map_or(0, |it| it.interval_ms);
         let quiet_ms = QUIET_PERIOD_MS.max(interval_ms.saturating_add(interval_ms / 5));
         self.check_source_stopped(&runtime, &found, quiet_ms)?;
-        snapshot::separate(&mut found, self.source.keys.as_ref(), directory)?;
 
         // The smallest tenants come first, so that most serve early.
         let mut tenants = std::mem::take(&mut found.tenants);
-        tenants.sort_by_key(|tenant| tenant.file.as_ref().map(|file| file.contents.bytes));
+        tenants.sort_by_key(|tenant| tenant.counts.bytes);
         let is_target_lost = AtomicBool::new(false);
         let failed = in_parallel(tenants, |tenant| {
-            let name = tenant.record.name.clone();
+            let name = tenant.settings.name.clone();
             let result = self.send(&runtime, (&target, &is_target_lost), tenant);
             match &result {
                 Ok(text) => print(format!("Tenant {name}: {text}.")),
@@ -158,13 +153,14 @@ impl SiteRun {
         selection.skipped.push(default);
         let mut found = self.source.read(&selection, directory)?;
         found.heading += &format!("Note: {DEFAULT_STAYS_MESSAGE}.\n");
-        let is_unwanted = |it: &mut Tenant| it.record.is_deleted() && selection.only.is_empty();
+        let is_unwanted =
+            |it: &mut TenantImage| it.settings.is_deleted() && selection.only.is_empty();
         for tenant in found.tenants.extract_if(.., is_unwanted) {
-            let name = tenant.record.name;
+            let name = tenant.settings.name;
             found.heading +=
                 &format!("Tenant {name}: deleted; to restore it, name it in --tenant.\n");
         }
-        found.require(Tenant::check_has_keys);
+        found.require(check_has_keys);
         if found.tenants.is_empty() && found.failures.is_empty() {
             return Err("there is no tenant to restore".into());
         }
@@ -174,7 +170,7 @@ impl SiteRun {
             Some(_) => Some("this is not known to be the newest state of the archive"),
         };
         for tenant in &mut found.tenants {
-            let record = &mut tenant.record;
+            let record = &mut tenant.settings;
             let was_moving = record
                 .last_move
                 .take()
@@ -191,9 +187,9 @@ impl SiteRun {
                 record.name.clone_from(name);
             }
             // Alarms belong to the lost cluster's members.
-            tenant.contents.records.alarms.clear();
-            tenant.suspend_if_in_doubt();
+            tenant.records.alarms.clear();
         }
+        found.suspend_those_in_doubt();
         Ok(found)
     }
 
@@ -233,7 +229,7 @@ impl SiteRun {
         &self,
         runtime: &Runtime,
         (target, is_target_lost): (&TransferResponse, &AtomicBool),
-        tenant: Tenant,
+        mut tenant: TenantImage,
     ) -> Result<String, Error> {
         let connection = Mutex::new(self.connect());
         let call = |request: &TransferRequest| {
@@ -261,21 +257,23 @@ impl SiteRun {
             call: &call,
             target,
             move_id: new_move_id(),
-            source_cluster: tenant.contents.origin.cluster_id,
+            source_cluster: tenant.origin.cluster_id,
             source_ca_keys: &self.source_ca_keys,
             is_encrypted: self.source.keys.is_some(),
             accepted_risks: self.accepted_risks,
         };
-        if restore.is_present(tenant.record.uid)? {
+        if restore.is_present(tenant.settings.uid)? {
             return Ok("the target has a tenant with its UID, and keeps it unchanged".to_owned());
         }
-        let revision = raised_revision(tenant.contents.records.revision, now_ms());
-        let state = if tenant.record.mode == TenantMode::Frozen {
+        let revision = raised_revision(tenant.records.revision, now_ms());
+        let state = if tenant.settings.mode == TenantMode::Frozen {
             ", and suspended"
         } else {
             ""
         };
-        transfer(&restore, tenant, revision)?;
+        tenant.continue_at(revision);
+        tenant.drop_compacted_rows()?;
+        restore.send(&tenant)?;
         Ok(format!("restored as revision {revision}{state}"))
     }
 }
@@ -296,41 +294,4 @@ fn check_none_missing(names: impl Iterator<Item = String>) -> Result<(), Error> 
 fn ca_keys(path: &str) -> Result<Vec<Bytes>, Error> {
     let all = CaCertificate::parse_all(&read_file(path.as_ref())?, SystemTime::now())?;
     Ok(all.iter().map(|ca| ca.key_sha256.to_vec().into()).collect())
-}
-
-/// Lets a [`MoveError`] pass through the reader of a backup.
-struct SendError(MoveError);
-
-impl From<BackupError> for SendError {
-    fn from(error: BackupError) -> SendError {
-        SendError(MoveError::Refused(format!(
-            "cannot read a temporary file: {error}"
-        )))
-    }
-}
-
-/// Sends a tenant that is compacted at `revision`.
-fn transfer(restore: &SiteRestore<'_>, tenant: Tenant, revision: i64) -> Result<(), Error> {
-    let mut file = tenant
-        .file
-        .and_then(Arc::into_inner)
-        .ok_or("it has no file")?;
-    file.contents.records = tenant.contents.records;
-    file.contents.continue_at(revision);
-    file.leave_out_compacted_rows()?;
-    let renumbered = |(key, value): &(Bytes, Bytes)| {
-        Some((renumbered_key(key, TenantId::DEFAULT)?, value.clone()))
-    };
-    Ok(restore.send(&ArchivedTenant {
-        record: &tenant.record,
-        records: &file.contents.records,
-        other_records: tenant.other_records.iter().filter_map(renumbered).collect(),
-        read_rows: &|each| {
-            let read = file.read_rows(&Progress::default(), |row| each(row).map_err(SendError));
-            read.map_err(|error| error.0)
-        },
-        bytes: file.kept_row_bytes(),
-        level: file.contents.origin.level,
-        time_ms: tenant.time_ms,
-    })?)
 }

@@ -1,17 +1,17 @@
 //! Reads a snapshot file. That of the tenant `default` also has all other tenants, encrypted.
 
-use std::{path::Path, sync::Arc, time::UNIX_EPOCH};
+use std::{path::Path, time::UNIX_EPOCH};
 
-use holdfast_backup::continuous::{RestoredAccess, time_text};
+use holdfast_backup::continuous::time_text;
 use holdfast_backup::file::{
-    Backup, Format, HashCheck, Platform, encryption::KeySet, with_progress,
+    Format, HashCheck, Platform, SnapshotFile, encryption::KeySet, with_progress,
 };
-use holdfast_state::{Registry, ServingState, TenantRecord, TenantRecords, TenantUid};
+use holdfast_state::{Registry, TenantRecord};
 use holdfast_storage::TenantId;
 
 use super::{
     Error,
-    found::{Found, Selection, Tenant},
+    found::{Found, Selection},
     summary,
 };
 
@@ -22,13 +22,11 @@ pub(super) fn read(
     keys: Option<&KeySet>,
     selection: &Selection,
 ) -> Result<Found, Error> {
-    let backup = Arc::new(with_progress("verifying", |it| {
-        Backup::open(path, check, it)
-    })?);
+    let backup = with_progress("verifying", |it| SnapshotFile::open(path, check, it))?;
     let platform = backup.platform()?;
     let registry = platform.as_ref().map(|it| it.registry.clone());
     let list = registry.clone().unwrap_or_default();
-    let label = backup.contents.tenant.as_ref();
+    let label = backup.image.origin.label.as_ref();
     let is_named = |name: &String| label.is_some_and(|label| label.is_named(name));
     let ids = match &registry {
         None if selection.accepts_unnamed || selection.only.iter().any(is_named) => {
@@ -37,7 +35,7 @@ pub(super) fn read(
         _ => select(&list, selection)?,
     };
     let others = Vec::from_iter(ids.iter().copied().filter(|id| *id != TenantId::DEFAULT));
-    let writer = match backup.contents.format {
+    let writer = match backup.format {
         Format::Holdfast => "Holdfast",
         Format::Etcd => "etcd",
     };
@@ -58,7 +56,7 @@ pub(super) fn read(
             path.display(),
             time_text(time_ms)
         ),
-        snapshot: Some(backup.clone()),
+        file: Some(backup.image.origin.clone()),
         registry,
         ..Found::default()
     };
@@ -67,34 +65,26 @@ pub(super) fn read(
             .map(|it| TenantRecord::clone(it))
             .unwrap_or_default()
     };
+    let mut default = backup.image;
+    default.settings = record(TenantId::DEFAULT);
+    if let Some(target) = platform.as_ref().and_then(|it| it.fence.clone()) {
+        default.fence(target);
+    }
     if ids.contains(&TenantId::DEFAULT) {
-        let id = TenantId::DEFAULT;
-        let mut default = Tenant::new(id, record(id), backup.contents.clone());
-        default.file = Some(backup.clone());
-        if let Some(target) = platform.as_ref().and_then(|it| it.fence.clone()) {
-            default.serving = ServingState::FencedForMigration;
-            default
-                .other_records
-                .push((TenantRecords::fence_key(id), target.into()));
-        }
         found.tenants.push(default);
     } else if selection.needs_platform_revocations {
-        let auth = backup.contents.records.auth.clone();
-        found.excluded_default = Some(RestoredAccess::new(TenantUid::default(), auth));
+        found.excluded_default = Some(default);
     }
     let names = Vec::from_iter(others.iter().map(|id| record(*id).name));
     if let Some((platform, keys)) = decryptable(platform.as_ref(), keys, &names.join(", "))? {
         found
             .heading
             .extend(platform.key().map(|key| format!("backup key: {key}\n")));
-        for other in with_progress("decrypting", |it| platform.verify(keys, &others, it))? {
-            found.tenants.push(Tenant {
-                other_records: other.other_records,
-                serving: other.serving,
-                time_ms,
-                ..Tenant::new(other.id, record(other.id), other.contents)
-            });
-        }
+        let images = with_progress("decrypting", |it| platform.images(keys, &others, it))?;
+        found.tenants.extend(images);
+    }
+    for tenant in &mut found.tenants {
+        tenant.origin.time_ms = time_ms;
     }
     found.heading += &summary::left_out(&list, selection, |id| ids.contains(&id));
     Ok(found)
@@ -125,10 +115,10 @@ fn select(registry: &Registry, selection: &Selection) -> Result<Vec<TenantId>, E
 /// The encrypted part with its keys, if both exist. Fails if the tenants with these `names` need
 /// them.
 fn decryptable<'a>(
-    platform: Option<&'a Platform<'a>>,
+    platform: Option<&'a Platform>,
     keys: Option<&'a KeySet>,
     names: &str,
-) -> Result<Option<(&'a Platform<'a>, &'a KeySet)>, String> {
+) -> Result<Option<(&'a Platform, &'a KeySet)>, String> {
     match (platform.and_then(Platform::key), keys) {
         (None, _) if !names.is_empty() => Err(format!(
             "it was saved without the tenants {names}: give --tenant=default to accept that"
@@ -141,26 +131,4 @@ fn decryptable<'a>(
         (None, Some(_)) => Err("it has a single tenant, and was not saved with a backup key: omit --backup-key-file and give --tenant=default to accept that".to_owned()),
         _ => Ok(platform.zip(keys)),
     }
-}
-
-/// Gives each tenant that is still in the encrypted part of the snapshot a file in `directory`.
-pub(super) fn separate(
-    found: &mut Found,
-    keys: Option<&KeySet>,
-    directory: &Path,
-) -> Result<(), Error> {
-    let mut others = Vec::from_iter(found.tenants.iter_mut().filter(|it| it.file.is_none()));
-    let (Some(snapshot), Some(keys), false) = (&found.snapshot, keys, others.is_empty()) else {
-        return Ok(());
-    };
-    let platform = snapshot.platform()?.ok_or("the snapshot has changed")?;
-    let ids = Vec::from_iter(others.iter().map(|tenant| tenant.id));
-    super::downloads::create(directory)?;
-    let files = with_progress("extracting", |it| {
-        platform.extract(keys, &ids, directory, it)
-    })?;
-    for (tenant, file) in others.iter_mut().zip(files) {
-        tenant.file = Some(Arc::new(file));
-    }
-    Ok(())
 }

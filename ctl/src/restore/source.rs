@@ -1,18 +1,19 @@
 //! The one reader of all commands: which backup the flags name, and how to read it.
 
-use std::{fmt, path::Path, path::PathBuf, sync::Arc};
+use std::{fmt, path::Path, path::PathBuf};
 
 use holdfast_backup::{
     continuous::{Archive, Target, Wanted},
-    file::{Backup, HashCheck, encryption::KeySet},
+    file::{HashCheck, encryption::KeySet},
 };
 use holdfast_config::Config;
 use holdfast_node::bootstrap::settings::unit_flag;
+use holdfast_state::TenantImage;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     Error, archive,
-    found::{Found, Selection, Tenant},
+    found::{Found, Selection, check_has_keys},
     later, member, snapshot,
 };
 use crate::cli::{ArchiveArgs, SourceArgs, as_settings};
@@ -132,25 +133,21 @@ impl Source {
         Ok(super::runtime()?.block_on(archive.parallel_timelines())?)
     }
 
-    /// Reads a single tenant, and prints the summary. Returns it with the file of its rows.
+    /// Reads a single tenant, and prints the summary.
     pub(super) fn read_one(
         &self,
         selection: &Selection,
         directory: &Path,
-    ) -> Result<(Tenant, Arc<Backup>), Error> {
-        let mut found = self.read(selection, directory)?.complete()?;
-        let [only] = &found.tenants[..] else {
+    ) -> Result<TenantImage, Error> {
+        let found = self.read(selection, directory)?.complete()?;
+        let summary = found.summary();
+        let Ok([only]) = <[_; 1]>::try_from(found.tenants) else {
             return Err("the backup has several tenants: name one with --tenant".into());
         };
-        only.check_has_keys()
-            .map_err(|reason| format!("tenant {}: {reason}", only.record.name))?;
-        super::print(found.summary());
-        snapshot::separate(&mut found, self.keys.as_ref(), directory)?;
-        let tenant = found
-            .tenants
-            .pop()
-            .and_then(|mut it| it.file.take().map(|file| (it, file)));
-        Ok(tenant.ok_or("the tenant has no file")?)
+        check_has_keys(&only)
+            .map_err(|reason| format!("tenant {}: {reason}", only.settings.name))?;
+        super::print(summary);
+        Ok(only)
     }
 }
 

@@ -1,14 +1,16 @@
 //! The description of a backup that every command prints before it changes anything.
 
-use holdfast_backup::file::LOST_REVOCATIONS_WARNING;
-use holdfast_state::{MovePhase, Registry, ServingState, TenantMode};
+use holdfast_backup::continuous::time_text;
+use holdfast_state::{Archived, MovePhase, Registry, ServingState, TenantImage, TenantMode};
 use holdfast_storage::{
     TenantId,
     level::{OLDEST_LEVEL, first_release},
 };
 
-use super::found::{Found, Selection, Tenant};
+use super::found::{Found, Selection};
 
+/// What each restore tells its user.
+pub(super) const LOST_REVOCATIONS_WARNING: &str = "Warning: revocations after this backup are lost. Each tenant must repeat those that `holdfastctl cert list-revoked` lacks, and any later replacement of its CA.";
 /// The newest revocations that are shown of a suspended tenant.
 const REVOCATIONS_SHOWN: usize = 10;
 
@@ -16,7 +18,11 @@ impl Found {
     /// The source, each tenant, and what the backup cannot know.
     pub(super) fn summary(&self) -> String {
         let mut text = self.heading.clone();
-        text.extend(self.tenants.iter().map(describe));
+        text.extend(
+            self.tenants
+                .iter()
+                .map(|it| describe(it, self.has_suspended(it))),
+        );
         for (name, reason) in &self.failures {
             text += &format!("Tenant {name}: NOT RESTORED: {reason}.\n");
         }
@@ -26,7 +32,7 @@ impl Found {
 
     /// The format level of the backup, which a restored cluster keeps.
     pub(super) fn level(&self) -> u32 {
-        let levels = self.tenants.iter().map(|it| it.contents.origin.level);
+        let levels = self.tenants.iter().map(|it| it.origin.level);
         levels.fold(OLDEST_LEVEL, u32::max)
     }
 
@@ -66,16 +72,39 @@ pub(super) fn left_out(
     text
 }
 
-fn describe(tenant: &Tenant) -> String {
-    let Tenant {
-        record, contents, ..
-    } = tenant;
+/// The time of a state, as the continuation of a sentence.
+fn describe_time(state: Archived) -> String {
+    let mut text = String::new();
+    text.extend(
+        state
+            .keys_time_ms
+            .map(|time| format!(", as of {}", time_text(time))),
+    );
+    if state.keys_time_ms != Some(state.records_time_ms) {
+        let time = time_text(state.records_time_ms);
+        text += &format!("; users, roles and leases as of {time}");
+    }
+    if state.is_interrupted {
+        text += "; it was in quarantine then, and later changes have no backup";
+    }
+    text
+}
+
+fn describe(tenant: &TenantImage, is_suspended: bool) -> String {
+    let record = &tenant.settings;
     let mut text = format!(
         "Tenant {}: revision {} with {} keys{}",
-        record.name, contents.records.revision, contents.keys, tenant.time_text
+        record.name,
+        tenant.records.revision,
+        tenant.counts.keys,
+        tenant
+            .origin
+            .archived
+            .map(describe_time)
+            .unwrap_or_default()
     );
-    text += match tenant.serving {
-        _ if tenant.lacks_keys => "; its import was not finished, and must be started again",
+    text += match tenant.serving() {
+        _ if tenant.lacks_keys() => "; its import was not finished, and must be started again",
         _ if tenant.is_importing() => {
             "; its import is not finished, and must be continued at this revision"
         }
@@ -97,16 +126,11 @@ fn describe(tenant: &Tenant) -> String {
         _ => "",
     };
     text += ".\n";
-    text.extend(
-        contents
-            .notes
-            .iter()
-            .map(|note| format!("  Note: {note}\n")),
-    );
-    if !contents.records.alarms.is_empty() {
+    text.extend(tenant.notes.iter().map(|note| format!("  Note: {note}\n")));
+    if !tenant.records.alarms.is_empty() {
         text += "  Note: An alarm is raised in the backup, and refuses writes until `etcdctl alarm disarm`.\n";
     }
-    let label = if tenant.is_suspended {
+    let label = if is_suspended {
         "It arrives suspended"
     } else {
         "Warning"
@@ -117,18 +141,15 @@ fn describe(tenant: &Tenant) -> String {
             .iter()
             .map(|doubt| format!("  {label}: {doubt}.\n")),
     );
-    if tenant.is_suspended {
+    if is_suspended {
         text += &describe_access(tenant);
     }
     text
 }
 
 /// What a person must check before a suspended tenant is resumed.
-fn describe_access(
-    Tenant {
-        record, contents, ..
-    }: &Tenant,
-) -> String {
+fn describe_access(tenant: &TenantImage) -> String {
+    let record = &tenant.settings;
     let mut text = String::new();
     for ca in &record.client_cas {
         text += &format!("  CA with the key {}\n", hex::encode(ca.key_sha256));
@@ -136,7 +157,7 @@ fn describe_access(
     if record.accepts_platform_ca {
         text += "  It accepts the platform's CA.\n";
     }
-    let mut revocations = Vec::from_iter(contents.records.auth.revocations());
+    let mut revocations = Vec::from_iter(tenant.records.auth.revocations());
     revocations.sort_by_key(|it| std::cmp::Reverse(it.revoked_at));
     text += &format!("  Revocations: {}\n", revocations.len());
     let newest = revocations.iter().take(REVOCATIONS_SHOWN);

@@ -8,25 +8,23 @@
 use std::{
     collections::HashMap,
     env::temp_dir,
-    io::{BufWriter, Write},
+    io::{self, BufWriter, Write},
+    slice,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use holdfast_auth::{UserId, bounds::NAME_BYTES};
 use holdfast_backup::{
     continuous::Target,
-    file::{
-        Backup, BackupError, Contents, LOST_REVOCATIONS_WARNING, Progress, ProgressBar, ReadAt,
-        TemporaryFile, with_progress,
-    },
+    file::{Progress, ProgressBar, ReadAt, TemporaryFile},
 };
 use holdfast_proto::admin::{
-    ImportBeginRequest, ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest,
-    ImportStatusResponse,
+    ImportBeginRequest, ImportCommitRequest, ImportPhase, ImportStageRequest, ImportStatusResponse,
 };
-use holdfast_state::raised_revision;
-use prost::Message;
+use holdfast_state::{ImportStep, RowSteps, TenantImage, raised_revision};
+use holdfast_storage::{Revision, Row};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -36,6 +34,7 @@ use super::{
     found::Selection,
     now_ms, on_thread, print,
     source::{Location, Source},
+    summary::LOST_REVOCATIONS_WARNING,
 };
 use crate::{
     Failure,
@@ -43,12 +42,14 @@ use crate::{
     migrate::{
         copy, leases,
         preflight::{self, RequiredLimits},
-        rows::{BATCH_BYTES, BATCH_ROWS, RowSender},
+        rows::{self, RowSender},
         side::ImportClient,
         users,
     },
 };
 
+/// Larger pieces of users and roles would delay the writes of other tenants.
+const PIECE_BYTES_MAX: u64 = 512 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the cluster may fail to answer, or to advance the rollback.
 const RETRY: RetryArgs = RetryArgs {
@@ -77,21 +78,21 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
     };
     let downloads = Downloads::new_in(&temp_dir());
     let directory = downloads.directory();
-    let (contents, keys) = on_thread(move || {
+    let (image, keys) = on_thread(move || {
         let read = source.read_one(&selection, &directory);
-        let (tenant, file) = read.map_err(|error| format!("{error}{advice}"))?;
-        let keys = Keys::read(&file)
+        let image = read.map_err(|error| format!("{error}{advice}"))?;
+        let keys = Keys::read(image.clone())
             .map_err(|error| format!("cannot copy the backup to TMPDIR: {error}"))?;
-        Ok((tenant.contents, keys))
+        Ok((image, keys))
     })
     .await?;
     drop(downloads);
-    check_source_tenant(&contents, &status, args.tenant.as_deref(), is_new)?;
-    let (last, tenant) = (contents.records.revision, &status.tenant);
+    check_source_tenant(&image, &status, args.tenant.as_deref(), is_new)?;
+    let (last, tenant) = (image.records.revision, &status.tenant);
     // A tenant may have begun at a raised revision.
     let is_unwritten = last <= 1
-        || (contents.keys == 0
-            && contents.records.compacted == Some(last)
+        || (image.counts.keys == 0
+            && image.records.compacted == Some(last)
             && !status.awaits_rollback);
     if is_unwritten && !is_new {
         return Err(failure(
@@ -99,7 +100,7 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
              of its import. Choose another backup or time",
         ));
     } else if is_new {
-        users::check_target_auth(&target, contents.records.auth.is_enabled()).await?;
+        users::check_target_auth(&target, image.records.auth.is_enabled()).await?;
     }
     keys.check_limits(&status)?;
     print(format!(
@@ -114,17 +115,16 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
         if is_new {
             raise_new_tenant(&target, &status, last).await?;
         }
-        roll_back(&target, &status, args, &contents, keys).await
+        roll_back(&target, &status, args, &image, keys).await
     };
     let revision = crate::signals::until_interrupted(restore).await?;
     print(format!(
         "Tenant {tenant:?} has the {} keys of revision {last}, at revision {revision}.",
-        contents.keys
+        image.counts.keys
     ));
     if args.with_users {
-        let notes = contents.users_for(tenant == "default").notes;
-        for note in notes.iter().filter(|note| !contents.notes.contains(note)) {
-            print(format!("Note: {note}"));
+        if tenant != "default" {
+            users::lost_platform_roles(&image.records.auth).for_each(print);
         }
         print("Users, roles and issuers are restored. The user root keeps its present password.");
     } else if status.awaits_rollback || is_new {
@@ -135,12 +135,12 @@ pub(crate) async fn tenant(globals: &Globals, args: &RestoreTenantArgs) -> Resul
 
 /// Refuses a file of another tenant, unless the command names that, or the target is new.
 fn check_source_tenant(
-    contents: &Contents,
+    image: &TenantImage,
     status: &ImportStatusResponse,
     named: Option<&str>,
     is_new: bool,
 ) -> Result<(), Failure> {
-    match &contents.tenant {
+    match &image.origin.label {
         Some(file)
             if !named.map_or(is_new || file.is_named(&status.uid), |it| file.is_named(it)) =>
         {
@@ -172,7 +172,6 @@ async fn raise_new_tenant(
     }
     let mut rows = RowSender::new(target, status, status.revision);
     rows.complete(revision).await?;
-    rows.flush().await?;
     copy::follow(target, revision).await?;
     leases::finish_with(target, &[]).await.map(drop)
 }
@@ -182,13 +181,13 @@ async fn roll_back(
     target: &ImportClient<'_>,
     status: &ImportStatusResponse,
     args: &RestoreTenantArgs,
-    contents: &Contents,
+    image: &TenantImage,
     keys: Keys,
 ) -> Result<i64, Failure> {
     // A tenant awaits a rollback after `tenant reset` has emptied it. That may have lost
     // revocations of credentials, which must be back before the keys are.
     if (args.with_users || status.awaits_rollback) && !args.without_revocations {
-        let left_out = users::copy_revocations(target, &contents.users()).await?;
+        let left_out = users::copy_revocations(target, &image.records.auth).await?;
         if left_out > 0 {
             print(format!(
                 "Warning: the tenant's list of revocations is full, so up to {left_out} of the backup were not added. Its own ones stay."
@@ -209,18 +208,24 @@ async fn roll_back(
         false => 0,
     };
     // Each key names the user who wrote it. Restored users get new ids, which the keys must use.
-    let auth = &contents.records.auth;
+    let auth = &image.records.auth;
     let new_users = auth
         .renumbered_users(auth_revision)
         .filter(|_| args.with_users);
     let new_ids: HashMap<_, _> = new_users.map(|(user, new)| (user.id.0, new.0)).collect();
-    let writer = |old| match new_ids.get(&old) {
-        Some(new) => (String::new(), *new),
-        None => contents.imported_writer(old),
+    // Otherwise a user is found by its name. The number of any other caller is the same everywhere.
+    let writer = |old| match (new_ids.get(&old), UserId::of_writer(old)) {
+        (Some(new), _) => (String::new(), *new),
+        (None, None) => (String::new(), old),
+        (None, Some(id)) => {
+            let name = auth.user_by_id(id).map(|user| user.name.to_string());
+            (name.unwrap_or_default(), 0)
+        }
     };
-    let mut parts = stage(target, status, (contents, keys), id, writer).await?;
+    let mut parts = stage(target, status, (image, keys), id, writer).await?;
     if args.with_users {
-        for piece in auth.encode().chunks(part_bytes(status)) {
+        let piece_bytes = (status.request_bytes_max / 2).clamp(1, PIECE_BYTES_MAX) as usize;
+        for piece in auth.encode().chunks(piece_bytes) {
             let request = ImportStageRequest {
                 id,
                 part: parts,
@@ -268,11 +273,6 @@ fn check_target(
         Err(failure(
             "--with-users would delete your own user. Run it as root",
         ))
-    } else if args.with_users && status.auth_revision == 0 {
-        // A commit without an auth revision would restore only the keys.
-        Err(failure(
-            "the cluster has format level 1, which this release does not support: a platform administrator must upgrade it to Holdfast 0.2.0, and run `holdfastctl upgrade finalize`",
-        ))
     } else {
         Ok(is_new)
     }
@@ -296,25 +296,24 @@ struct Keys {
 }
 
 impl Keys {
-    fn read(backup: &Backup) -> Result<Keys, BackupError> {
+    fn read(mut image: TenantImage) -> io::Result<Keys> {
         let mut file = TemporaryFile::create(&temp_dir())?;
         let (mut keys, mut offset, mut values) = (HashMap::new(), 0, BufWriter::new(&mut file));
-        with_progress("reading", |progress| {
-            backup.read_rows(progress, |row| {
-                let key = BackupKey {
-                    create_revision: row.create_revision,
-                    offset,
-                    value_bytes: row.value.len(),
-                    lease: row.lease,
-                    writer: row.writer,
-                };
-                match row.tombstone {
-                    true => keys.remove(&row.key),
-                    false => keys.insert(Bytes::copy_from_slice(&row.key), key),
-                };
-                offset += row.value.len() as u64;
-                values.write_all(&row.value).map_err(BackupError::Io)
-            })
+        let _bar = ProgressBar::of_images("reading", slice::from_mut(&mut image));
+        image.rows().read(&mut |row| {
+            let key = BackupKey {
+                create_revision: row.create_revision,
+                offset,
+                value_bytes: row.value.len(),
+                lease: row.lease,
+                writer: row.writer,
+            };
+            match row.tombstone {
+                true => keys.remove(&row.key),
+                false => keys.insert(Bytes::copy_from_slice(&row.key), key),
+            };
+            offset += row.value.len() as u64;
+            values.write_all(&row.value)
         })?;
         values.flush()?;
         drop(values);
@@ -343,72 +342,59 @@ impl Keys {
 async fn stage(
     target: &ImportClient<'_>,
     status: &ImportStatusResponse,
-    (contents, Keys { all: keys, values }): (&Contents, Keys),
+    (image, Keys { all: keys, values }): (&TenantImage, Keys),
     id: u64,
     imported_writer: impl Fn(u64) -> (String, u64),
 ) -> Result<u64, Failure> {
     let progress = Arc::new(Progress::default());
     progress.begin(keys.iter().map(|(_, key)| key.value_bytes as u64).sum());
     let _bar = ProgressBar::show("uploading", progress.clone());
-    // Each lease is sent with its first key, under a new id. The id 0 means no lease.
-    let mut unsent: HashMap<_, _> = contents
-        .leases()
-        .into_iter()
-        .map(|lease| (lease.id, lease))
-        .collect();
-    let mut new_ids = HashMap::from([(0, 0)]);
-    let (mut keys, mut part) = (keys.into_iter().peekable(), 0);
-    // Even a backup without keys has one part. A part's first key may exceed the size limit.
-    while part == 0 || keys.peek().is_some() {
-        let (mut rows, mut leases, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for count in 0..BATCH_ROWS {
-            let Some((name, key)) = keys.next_if(|(name, key)| {
-                bytes += size_of::<ImportRow>() + name.len() + key.value_bytes;
-                bytes += imported_writer(key.writer).0.len();
-                count == 0 || bytes <= part_bytes(status)
-            }) else {
-                break;
-            };
-            // With its old id, a holder could renew a lease whose lock has gone to another client.
-            let lease = *new_ids
-                .entry(key.lease)
-                .or_insert_with(|| rand::random_range(1..=i64::MAX));
-            leases.extend(
-                unsent
-                    .remove(&key.lease)
-                    .map(|old| holdfast_backup::file::LeaseTimes { id: lease, ..old }),
-            );
-            let mut value = vec![0; key.value_bytes];
-            values
-                .fill(&mut value, key.offset)
-                .map_err(|error| failure(format!("TMPDIR: {error}")))?;
-            progress.add(value.len());
-            let (writer_name, writer) = imported_writer(key.writer);
-            let row = ImportRow {
-                key: name,
-                value: value.into(),
-                lease,
-                writer_name,
-                writer,
-                ..ImportRow::default()
-            };
-            rows.extend(row.encode_length_delimited_to_vec());
-        }
-        let request = &ImportStageRequest {
+    // Each lease is sent with its first key, under a new id. With its old id, a holder could renew a
+    // lease whose lock has gone to another client.
+    let (mut new_ids, mut unsent) = (HashMap::new(), HashMap::new());
+    for (old, lease) in &image.records.leases {
+        let id = rand::random_range(1..=i64::MAX);
+        new_ids.insert(*old, id);
+        unsent.insert(id, leases::LeaseTimes::of(id, lease));
+    }
+    let mut parts = 0;
+    let mut send_step = async |step: Option<ImportStep>| {
+        let Some(ImportStep::Rows { rows, .. }) = step else {
+            return Ok(());
+        };
+        let leases = Vec::from_iter(rows.iter().filter_map(|row| unsent.remove(&row.lease)));
+        let request = ImportStageRequest {
             id,
-            part,
-            rows: rows.into(),
+            part: parts,
+            rows: rows::encode(rows, &imported_writer),
             leases: Some(leases::request(&leases)),
             access: Bytes::new(),
         };
-        send(target, request).await?;
-        part += 1;
+        parts += 1;
+        send(target, &request).await
+    };
+    let mut steps = RowSteps::after(0).for_requests(status.request_bytes_max, NAME_BYTES as u64);
+    // Each key gets a revision of its own.
+    for (main, (name, key)) in (1..).zip(keys) {
+        let mut value = vec![0; key.value_bytes];
+        let read = values.fill(&mut value, key.offset);
+        read.map_err(|error| failure(format!("TMPDIR: {error}")))?;
+        progress.add(value.len());
+        let row = Row {
+            revision: Revision::first(main),
+            key: name,
+            value: value.into(),
+            create_revision: main,
+            version: 1,
+            lease: new_ids.get(&key.lease).copied().unwrap_or(0),
+            tombstone: false,
+            writer: key.writer,
+        };
+        send_step(steps.push(row)).await?;
     }
-    Ok(part)
-}
-
-fn part_bytes(status: &ImportStatusResponse) -> usize {
-    (status.request_bytes_max / 2).clamp(1, BATCH_BYTES) as usize
+    // Even a backup without keys has one part.
+    send_step(steps.finish(i64::MAX)).await?;
+    Ok(parts)
 }
 
 async fn send(target: &ImportClient<'_>, part: &ImportStageRequest) -> Result<(), Failure> {

@@ -27,7 +27,6 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
         for timeline in timelines {
             source.wanted.timeline = timeline;
             let found = source.read(&selection, &directory)?.complete()?;
-            found.check_issuers()?;
             print(found.summary());
         }
         print(format!("{source} is intact and can be restored."));

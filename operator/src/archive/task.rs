@@ -1,9 +1,7 @@
 //! `holdfast-operator archive`: runs in a Job, and prints its result as one line of JSON. It never
 //! gets the recovery secret, so a keyring is sealed in its arguments and in its log.
 
-use holdfast_backup::continuous::{
-    Archive, OLD_BACKUPS, Recovery, Target, Wanted, time_text, unix_ms,
-};
+use holdfast_backup::continuous::{Archive, Recovery, Target, Wanted, time_text, unix_ms};
 use holdfast_backup::file::encryption::KeySet;
 use k8s_openapi::{ByteString, jiff::Timestamp};
 use serde::{Deserialize, Serialize};
@@ -156,10 +154,6 @@ impl TaskArgs {
         let archive = self.archive()?;
         let mut failure: Failure = "the archive has no timeline of this cluster".into();
         for id in archive.newest_timelines().await? {
-            // The members may still run release 0.2.0.
-            if id == OLD_BACKUPS && archive.has_old_backups_of(cluster_id).await? {
-                return Ok(());
-            }
             match archive.manifest(&id).await {
                 Ok(manifest) if manifest.cluster_id == cluster_id => return Ok(()),
                 Ok(_) => {}

@@ -7,7 +7,7 @@ use holdfast_consensus::CoreError;
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::bootstrap::{FOUNDING_INDEX, RESTORED_POSITION};
 use holdfast_node::state::clock::Clock;
-use holdfast_state::{Machine, MachineOptions, Member, RestoreError};
+use holdfast_state::{Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Opened, Store};
 use holdfast_storage::datadir;
 use holdfast_storage::disk::RealDisk;
@@ -59,13 +59,6 @@ impl LockedDirectory {
             store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
-        // Later entries may change an issuer. The member checks again when it has caught up.
-        if opened.applied.index >= log.last_index() {
-            machine
-                .tenants()
-                .check_issuers()
-                .map_err(RestoreError::Level)?;
-        }
         machine.quarantine_by_name(config.quarantine_tenants.clone());
         self.check_store_fits_log(config, log, &machine, opened)?;
         if opened.applied == RESTORED_POSITION && log.last_index() == 0 {

@@ -197,7 +197,7 @@ fn of_core(error: &CoreError) -> ServerExit {
 
 fn of_publication(error: &PublishError) -> ServerExit {
     match error {
-        PublishError::Removed | PublishError::Level(_) => Settings,
+        PublishError::Removed => Settings,
         PublishError::Wiped => Wiped,
     }
 }

@@ -11,9 +11,9 @@
 use holdfast_auth::{PLATFORM_ADMIN, PermissionKind, UserLimits};
 use holdfast_backup::file::bolt::FileWriter;
 use holdfast_backup::file::wal::{WalCheck, WalError};
-use holdfast_backup::file::{Backup, BackupError, Format, HashCheck, Progress};
+use holdfast_backup::file::{BackupError, Format, HashCheck, Progress, SnapshotFile};
 use holdfast_proto::{authpb, mvccpb::KeyValue};
-use holdfast_storage::{Row, level::LevelError};
+use holdfast_storage::{Row, level::OLDEST_LEVEL};
 use prost::Message;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
@@ -26,22 +26,22 @@ fn path(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn open(name: &str) -> Backup {
-    Backup::open(&path(name), HashCheck::Required, &Progress::default()).unwrap()
+fn open(name: &str) -> SnapshotFile {
+    SnapshotFile::open(&path(name), HashCheck::Required, &Progress::default()).unwrap()
 }
 
-fn rows(backup: &Backup) -> Vec<Row> {
+fn rows(backup: &SnapshotFile) -> Vec<Row> {
     let mut rows = Vec::new();
-    let each = |row| -> Result<(), BackupError> {
+    let mut each = |row| {
         rows.push(row);
         Ok(())
     };
-    backup.read_rows(&Progress::default(), each).unwrap();
+    backup.image.rows().read(&mut each).unwrap();
     rows
 }
 
 /// Verifies a database with these buckets.
-fn of(buckets: &[(&'static str, Elements)]) -> Result<Backup, BackupError> {
+fn of(buckets: &[(&'static str, Elements)]) -> Result<SnapshotFile, BackupError> {
     let mut out = Cursor::new(Vec::new());
     let mut file = FileWriter::new(&mut out);
     let empty = [("key", Vec::new()), ("meta", Vec::new())];
@@ -49,7 +49,7 @@ fn of(buckets: &[(&'static str, Elements)]) -> Result<Backup, BackupError> {
         file.add_all(name, elements.clone()).unwrap();
     }
     file.finish().unwrap();
-    Backup::verify(
+    SnapshotFile::verify(
         Box::new(out.into_inner()),
         HashCheck::IfPresent,
         &Progress::default(),
@@ -86,17 +86,23 @@ fn snapshots_of_each_etcd_release_have_the_status_that_etcdutl_reports() {
         ("etcd-3.7.4.snap", (0x50cf_57d7, 9, 4, 24_576, "3.7.0")),
     ] {
         let backup = open(name);
-        let c = &backup.contents;
+        let (c, image) = (&backup, &backup.image);
         assert_eq!(
-            (c.hash, c.last_revision, c.keys, c.bytes, &*c.version),
+            (
+                c.hash,
+                c.last_revision,
+                image.counts.keys,
+                c.bytes,
+                &*c.version
+            ),
             expected
         );
         assert_eq!(
             (c.format, rows(&backup).len() as u64),
-            (Format::Etcd, c.rows)
+            (Format::Etcd, image.counts.rows)
         );
         assert_eq!(
-            (c.records.leases.len(), c.records.auth.users().len()),
+            (image.records.leases.len(), image.records.auth.users().len()),
             (1, 1)
         );
     }
@@ -105,8 +111,8 @@ fn snapshots_of_each_etcd_release_have_the_status_that_etcdutl_reports() {
 #[test]
 fn a_snapshot_of_holdfast_is_read() {
     let backup = &open("holdfast.snap");
-    assert_eq!(backup.contents.format, Format::Holdfast);
-    let records = &backup.contents.records;
+    assert_eq!(backup.format, Format::Holdfast);
+    let records = &backup.image.records;
     assert_eq!((records.revision, records.compacted), (6, Some(3)));
     let changes = rows(backup).into_iter().map(|row| (row.key, row.version));
     let expected = [("a", 2), ("b", 1), ("b", 0), ("leased", 1)];
@@ -119,16 +125,11 @@ fn a_snapshot_of_holdfast_is_read() {
 }
 
 #[test]
-fn a_snapshot_of_level_1_is_refused() {
-    let opened = Backup::open(
-        &path("level-1.snap"),
-        HashCheck::Required,
-        &Progress::default(),
-    );
-    assert!(matches!(
-        opened,
-        Err(BackupError::Level(LevelError::OldBackup))
-    ));
+fn a_snapshot_of_level_1_is_read_and_raised() {
+    let (old, new) = (open("level-1.snap"), open("holdfast.snap"));
+    let changes = |file| Vec::from_iter(rows(file).into_iter().map(|it| (it.key, it.value)));
+    assert_eq!(changes(&old), changes(&new));
+    assert_eq!(old.image.origin.level, OLDEST_LEVEL);
 }
 
 #[test]
@@ -151,18 +152,21 @@ fn an_interrupted_compaction_is_completed() {
     let backup = of(&[("key", key), ("meta", meta)]).unwrap();
     let kept = rows(&backup).into_iter().map(|row| row.revision.main);
     assert!(kept.eq([4, 7, 8]));
-    assert_eq!(backup.contents.records.compacted, Some(7));
+    assert_eq!(backup.image.records.compacted, Some(7));
 }
 
 #[test]
 fn the_revision_can_be_beyond_the_last_row() {
     let meta = vec![(b"finishedCompactRev".to_vec(), revision(90))];
-    let emptied = of(&[("meta", meta)]).unwrap().contents;
-    assert_eq!((emptied.last_revision, emptied.records.revision), (0, 90));
+    let emptied = of(&[("meta", meta)]).unwrap();
+    assert_eq!(
+        (emptied.last_revision, emptied.image.records.revision),
+        (0, 90)
+    );
 
     let key = vec![change(2, "k", 2, 1), (revision(1_002), Vec::new())];
-    let raised = of(&[("key", key)]).unwrap().contents;
-    assert_eq!((raised.rows, raised.records.revision), (1, 1_002));
+    let raised = of(&[("key", key)]).unwrap().image;
+    assert_eq!((raised.counts.rows, raised.records.revision), (1, 1_002));
     // A revision or version at the store's limit is refused: after one more write, a member could
     // not start.
     let message = refusal(&[("key", vec![(revision(i64::MAX / 2), Vec::new())])]);
@@ -199,7 +203,7 @@ fn odd_users_and_roles_grant_no_more_than_in_etcd() {
         odd.map(|(kind, key, end)| permission(kind, key, end))
             .into(),
     );
-    let contents = of(&[odd, users.clone()]).unwrap().contents;
+    let contents = of(&[odd, users.clone()]).unwrap().image;
     let auth = &contents.records.auth;
     let kinds = auth.role("r").unwrap().permissions().map(|p| p.kind);
     assert!(kinds.eq([PermissionKind::ReadWrite]));
@@ -311,28 +315,24 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
         // then has the rollback, with its parts under the staging id.
         assert_eq!(save(id).is_err(), is_committed);
         let (progress, mut rows) = (Progress::default(), Vec::new());
-        let backup = Backup::verify(
+        let backup = SnapshotFile::verify(
             save(TenantId::DEFAULT).unwrap(),
             HashCheck::Skipped,
             &progress,
         )
         .unwrap();
         let platform = backup.platform().unwrap().unwrap();
-        let read = platform.verify(&keys, &[id], &progress);
-        let mut each = |id, _| {
-            rows.push(id);
+        let image = platform.images(&keys, &[id], &progress).unwrap().remove(0);
+        let mut each = |row: Row| {
+            rows.push(row.key);
             Ok(())
         };
-        platform
-            .read_rows(&keys, &[id], &progress, &mut each)
-            .unwrap();
+        image.rows().read(&mut each).unwrap();
+        image.rows().read_rollback_parts(&mut each).unwrap();
         assert_eq!(
-            read.unwrap()[0].serving == tenant::ServingState::RollingBack,
+            image.serving() == tenant::ServingState::RollingBack,
             is_committed
         );
-        assert_eq!(
-            rows,
-            is_committed.then_some(tenant::staging_id(id)).as_slice()
-        );
+        assert_eq!(rows, is_committed.then_some("part").as_slice());
     }
 }

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use holdfast_backup::file::bolt::{Database, FileWriter};
 use holdfast_backup::file::encryption::KeySet;
-use holdfast_backup::file::{Backup, BackupError, HashCheck, Layout, Progress};
+use holdfast_backup::file::{BackupError, HashCheck, Layout, Progress, SnapshotFile};
 use holdfast_doubles::MemoryStore;
 use holdfast_state::{Registry, TenantRecords};
 use holdfast_storage::backend::StoreOptions;
@@ -106,15 +106,15 @@ fn read(buckets: Buckets, digits: &str) -> Result<Vec<(TenantId, Row)>, BackupEr
         file.add_all(name, elements)?;
     }
     file.finish()?;
-    let backup = Backup::verify(Box::new(out.into_inner()), HashCheck::Skipped, &progress)?;
-    let mut each = |id, row| {
-        rows.push((id, row));
-        Ok(())
-    };
+    let backup = SnapshotFile::verify(Box::new(out.into_inner()), HashCheck::Skipped, &progress)?;
     let platform = backup.platform()?.unwrap();
     let ids = Vec::from_iter(platform.others().map(|(id, _)| id));
-    platform.verify(&keys(digits), &ids, &progress)?;
-    platform.read_rows(&keys(digits), &ids, &progress, &mut each)?;
+    for image in platform.images(&keys(digits), &ids, &progress)? {
+        image.rows().read(&mut |row| {
+            rows.push((image.id, row));
+            Ok(())
+        })?;
+    }
     Ok(rows)
 }
 

@@ -36,7 +36,7 @@ pub enum OpenError {
         supported: u32,
     },
     /// The catalog has the format of level 1. This is not damage, and nothing was changed.
-    #[error("{} has the format of Holdfast 0.1.0, and was not changed. Run all members with Holdfast 0.2.0 until this one logs that it has converted the store's catalog", path.display())]
+    #[error("{} is of an older release, and was not changed. Convert this member's data directory with `holdfastctl upgrade convert`", path.display())]
     OlderFormat {
         /// The catalog's directory.
         path: PathBuf,

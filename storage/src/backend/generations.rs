@@ -109,6 +109,17 @@ pub(super) fn directory_of(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("{DIR_PREFIX}{generation}"))
 }
 
+/// The directory of the generation that a store in `dir` uses.
+pub(crate) fn current_generation_dir(dir: &Path) -> io::Result<PathBuf> {
+    match CurrentGeneration::read(dir) {
+        Ok(Some(current)) => Ok(directory_of(dir, current.generation)),
+        Err(CurrentFileError::Io(error)) => Err(error),
+        Ok(None) | Err(CurrentFileError::Damaged | CurrentFileError::Newer(_)) => {
+            Err(io::Error::other("its file `current` is missing or damaged"))
+        }
+    }
+}
+
 /// The generations that have a directory.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut found = Vec::new();

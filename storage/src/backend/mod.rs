@@ -38,9 +38,12 @@ mod tests;
 pub use batch::Batch;
 pub use errors::{Damage, OpenError, PersistError, ReadError};
 pub use external::{ExternalEngine, ExternalRows, ExternalSnapshot, ExternalStorage};
-pub(crate) use files::segment_owner;
+pub(crate) use files::{
+    CatalogDatabase, FJALL_DIR, check_manifest, io_error, remove_unused, segment_owner,
+};
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use generations::CurrentGeneration;
+pub(crate) use generations::current_generation_dir;
 pub use persist::Persisted;
 pub use record::{RowHeader, encode as encode_record};
 pub use repair::RepairError;

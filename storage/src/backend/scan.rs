@@ -215,6 +215,7 @@ impl Iterator for RowHeaders {
 }
 
 /// Rows and state records as at one log position.
+#[derive(Clone)]
 pub struct StoreView {
     snapshot: Snapshot,
     chunks: Vec<Arc<Chunk>>,

@@ -74,7 +74,7 @@ pub enum DataDirError {
         supported: u32,
     },
     /// The directory has a format level that this program no longer reads.
-    #[error("data directory {} has format level 1, which this program does not read; it was not changed. Run all members with Holdfast 0.2.0 first, and then `holdfastctl upgrade finalize`. If this is a new member that has never been ready, delete the directory instead", path.display())]
+    #[error("data directory {0} is of an older release, and was not changed. Stop all members, and convert the directory of each: `holdfastctl upgrade convert {0} NEW_DIR`", path.display())]
     OlderFormat {
         /// The directory.
         path: PathBuf,

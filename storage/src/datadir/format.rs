@@ -8,7 +8,7 @@ use super::{DataDir, write_atomic};
 use crate::level::{OLDEST_LEVEL, newest_level};
 use std::path::Path;
 
-pub(super) const FORMAT_FILE: &str = "FORMAT";
+pub(crate) const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_WORD: &str = "holdfast-data";
 /// The version in the file is the format level plus this.
 const VERSION_OFFSET: u32 = 3;
@@ -48,7 +48,7 @@ impl DataDir {
     }
 }
 
-pub(super) fn write_level(root: &Path, level: u32) -> Result<(), DataDirError> {
+pub(crate) fn write_level(root: &Path, level: u32) -> Result<(), DataDirError> {
     let version = VERSION_OFFSET.saturating_add(level);
     write_atomic(
         root,
@@ -57,8 +57,18 @@ pub(super) fn write_level(root: &Path, level: u32) -> Result<(), DataDirError> {
     )
 }
 
-/// `None` if the directory has no version yet. One that this program cannot read is an error.
+/// `None` if the directory has no version yet. One that the server does not open is an error.
 pub(super) fn read_level(root: &Path) -> Result<Option<u32>, DataDirError> {
+    match stored_level(root)? {
+        Some(..OLDEST_LEVEL) => Err(DataDirError::OlderFormat {
+            path: root.to_owned(),
+        }),
+        level => Ok(level),
+    }
+}
+
+/// Like [`read_level`], but accepts older levels.
+pub(crate) fn stored_level(root: &Path) -> Result<Option<u32>, DataDirError> {
     let path = root.join(FORMAT_FILE);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
@@ -71,14 +81,11 @@ pub(super) fn read_level(root: &Path) -> Result<Option<u32>, DataDirError> {
     let supported = VERSION_OFFSET + newest_level();
     match found {
         None | Some(0) => Err(DataDirError::BadFormat { path }),
-        Some(found) if found < VERSION_OFFSET + OLDEST_LEVEL => Err(DataDirError::OlderFormat {
-            path: root.to_owned(),
-        }),
         Some(found) if found > supported => Err(DataDirError::NewerFormat {
             path: root.to_owned(),
             found,
             supported,
         }),
-        Some(found) => Ok(Some(found - VERSION_OFFSET)),
+        Some(found) => Ok(Some(found.saturating_sub(VERSION_OFFSET))),
     }
 }

@@ -19,7 +19,7 @@ const LOCK_FILE: &str = "LOCK";
 /// A locked file or directory. Its descriptor is closed in processes that this one starts
 /// (close-on-exec, as std opens all files).
 #[derive(Debug)]
-pub(super) struct Lock(pub(super) File);
+pub(crate) struct Lock(pub(super) File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
@@ -66,7 +66,7 @@ impl Locks {
 
 /// Locks the directory itself. The inner error means that the file system does not support locks on
 /// directories.
-pub(super) fn lock_directory(dir: &Path) -> Result<Result<Lock, Errno>, DataDirError> {
+pub(crate) fn lock_directory(dir: &Path) -> Result<Result<Lock, Errno>, DataDirError> {
     let directory = File::open(dir).map_err(io_error(dir))?;
     match rustix::fs::flock(&directory, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Ok(Lock(directory))),

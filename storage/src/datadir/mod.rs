@@ -30,8 +30,10 @@ use crate::disk::{Disk, RealDisk};
 use crate::level::OLDEST_LEVEL;
 use crate::log::is_log_file;
 use errors::io_error;
-use format::{FORMAT_FILE, read_level, write_level};
+use format::read_level;
+pub(crate) use format::{FORMAT_FILE, stored_level, write_level};
 use locks::Locks;
+pub(crate) use locks::lock_directory;
 use std::{
     ffi::OsStr,
     fs::File,
@@ -44,12 +46,12 @@ use std::{
 
 /// Names the log's directory if it is not `log/`. Otherwise a start without `--wal-dir` would
 /// create an empty log.
-const LOG_DIR_FILE: &str = "log-dir";
-const IDENTITY_FILE: &str = "identity";
+pub(crate) const LOG_DIR_FILE: &str = "log-dir";
+pub(crate) const IDENTITY_FILE: &str = "identity";
 /// Exists from a start with `--force-new-cluster` until the next start without it.
 const FORCED_FILE: &str = "forced";
 /// Exists while a backup is restored.
-const RESTORING_FILE: &str = "restoring";
+pub(crate) const RESTORING_FILE: &str = "restoring";
 /// One of these existed for as long as release 0.2.0 had copies of files, while it converted an
 /// unencrypted directory to an encrypted one.
 const CONVERSION_FOLDERS: [&str; 3] = ["encrypting", "encrypted.removing", "encrypted.moving"];
@@ -95,7 +97,7 @@ impl DataDir {
     pub fn check_free(path: &Path) -> Result<(), DataDirError> {
         if Self::has_member(path) {
             // The lock is released immediately.
-            drop(locks::lock_directory(path)?);
+            drop(lock_directory(path)?);
         }
         Ok(())
     }
@@ -401,7 +403,7 @@ fn absolute(path: &Path) -> Result<PathBuf, DataDirError> {
 }
 
 /// The log's directory, if it is not `log/`.
-fn known_log_dir(root: &Path) -> Result<Option<PathBuf>, DataDirError> {
+pub(crate) fn known_log_dir(root: &Path) -> Result<Option<PathBuf>, DataDirError> {
     let path = root.join(LOG_DIR_FILE);
     match std::fs::read(&path) {
         Ok(mut bytes) => {
@@ -416,7 +418,7 @@ fn known_log_dir(root: &Path) -> Result<Option<PathBuf>, DataDirError> {
 }
 
 /// Records the first `--wal-dir`, and refuses any later change of the log's directory.
-fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirError> {
+pub(crate) fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirError> {
     let known = known_log_dir(root)?;
     let own = root.join("log");
     match (known, given) {
@@ -436,7 +438,11 @@ fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirErro
 }
 
 /// Replaces a file of `dir` by rename, synced with its directory.
-fn write_atomic(dir: &Path, name: impl AsRef<OsStr>, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(crate) fn write_atomic(
+    dir: &Path,
+    name: impl AsRef<OsStr>,
+    bytes: &[u8],
+) -> Result<(), DataDirError> {
     let path = dir.join(name.as_ref());
     let next = path.with_extension("new");
     holdfast_runtime::files::replace(&path, &next, bytes, 0o600).map_err(io_error(&path))

@@ -29,6 +29,7 @@
 
 mod command;
 mod group_state;
+mod image;
 mod kv;
 mod leases;
 mod machine;
@@ -49,6 +50,10 @@ pub use group_state::hash::KvHash;
 pub use group_state::journal::{Cut, Journal, RecordChanges, Step, TermStart, Trail};
 pub use group_state::purged::PurgedData;
 pub use group_state::verification::{TenantHashes, Verification};
+pub use image::{
+    Archived, CheckedRows, KeptRows, NewestRows, Origin, RowCheck, RowCounts, RowSource,
+    RowVisitor, TenantImage, TenantLabel,
+};
 pub use kv::bounds::{APPLIED_ROWS_MAX, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use kv::own_puts::TxnPuts;
 pub use leases::owners::GrantReservation;
@@ -108,6 +113,6 @@ pub use transfer::import::{
 pub use transfer::raised_revision::{REVISION_STEP, raised_revision};
 pub use transfer::reset::ResetTenant;
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
-pub use transfer::steps::{RowHash, RowSteps, final_steps};
+pub use transfer::steps::{RowHash, RowSteps, STEP_ROWS, final_steps};
 pub use transfer::transfers::Transfers;
-pub use transfer::validator::{InvalidContents, Validator, issuers_without_uid};
+pub use transfer::validator::{InvalidContents, Validator};

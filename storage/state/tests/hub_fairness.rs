@@ -56,7 +56,7 @@ impl History for Puts {
     ) -> Result<(), String> {
         for main in from..=through {
             let mut others = (0..if main == 2 { self.1 } else { 0 })
-                .inspect(|_| drop(self.2.fetch_add(1, Ordering::SeqCst)));
+                .inspect(|_| _ = self.2.fetch_add(1, Ordering::SeqCst));
             if !others.all(|_| visit(row(main, b"y"))) || !visit(row(main, b"x")) {
                 break;
             }

@@ -141,10 +141,10 @@ fn entries_of_level_1_are_applied_until_level_2_is_recorded() {
         !store.meta(b"v").unwrap().is_empty()
     };
     group.apply(&publish(1, 1)).unwrap();
-    assert!(group.members().has_old_level() && !is_recorded(&mut group));
+    assert!(!is_recorded(&mut group));
     let finalization = group.members().get(1).unwrap().publish_level(2);
     group.apply(&finalization).unwrap();
-    assert!(!group.members().has_old_level() && is_recorded(&mut group));
+    assert!(is_recorded(&mut group));
 }
 
 #[test]

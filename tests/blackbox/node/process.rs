@@ -305,7 +305,7 @@ fn a_directory_of_an_older_version_is_refused_untouched() {
     let before = contents(&server.data_dir());
     let exit = server.try_restart().expect_err("an older format");
     assert!(
-        exit.failed() && exit.logged("Holdfast 0.2.0 first"),
+        exit.failed() && exit.logged("holdfastctl upgrade convert"),
         "{exit:#?}"
     );
     assert_eq!(contents(&server.data_dir()), before);

@@ -52,14 +52,22 @@ impl Backups {
         .await
     }
 
-    /// Waits until the release that all members run can restore the present state. The new
-    /// release must not take its own backups for the newest, if they are not.
-    pub(super) async fn wait_restorable(&self, release: Release) {
-        self.covered_second(release).await;
-        if !release.is_this_build() {
-            let verify = format!("backup verify {}", self.archive());
-            assert_fails(New.run(&verify), "those of Holdfast 0.2.0");
-        }
+    /// Waits until the release that all members run can restore the present state, and returns that
+    /// second. The new release must find it, too, and must take no earlier state for the newest.
+    pub(super) async fn wait_restorable(&self, release: Release) -> String {
+        let second = self.covered_second(release).await;
+        self.assert_covers(&second);
+        let newest = New
+            .run(&format!("backup verify {}", self.archive()))
+            .unwrap();
+        let until = newest.lines().next().unwrap().rsplit(' ').next().unwrap();
+        assert!(*until >= *second, "{newest}");
+        second
+    }
+
+    pub(super) fn assert_covers(&self, second: &str) {
+        let verify = format!("backup verify {} --at={second}", self.archive());
+        New.run(&verify).unwrap();
     }
 
     /// Waits until the archive has the present state, and saves a snapshot. Returns the commands

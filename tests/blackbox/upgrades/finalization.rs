@@ -24,7 +24,7 @@ use std::{
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// The change times of a file or folder, and of everything in it.
-pub(super) fn change_times(path: &Path) -> BTreeMap<PathBuf, (i64, i64)> {
+pub(crate) fn change_times(path: &Path) -> BTreeMap<PathBuf, (i64, i64)> {
     let found = path.metadata().unwrap();
     let mut all = BTreeMap::from([(path.to_owned(), (found.ctime(), found.ctime_nsec()))]);
     if found.is_dir() {

@@ -8,9 +8,8 @@
 
 #[cfg(feature = "all")]
 mod backups;
-mod finalization;
+pub(crate) mod finalization;
 #[cfg(feature = "all")]
-mod level_1;
 #[cfg(feature = "all")]
 mod moves;
 #[cfg(feature = "all")]

@@ -100,10 +100,12 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
     for tenant in cluster.tenants() {
         loads.push(Load::start(&cluster.clients(*tenant, "root"), REQUESTS_PER_SECOND).await);
     }
+    let mut seconds = vec![backups.wait_restorable(Old).await];
     for release in [New, Old, New] {
         roll_out_slowly(release, &mut cluster, &loads).await;
-        backups.wait_restorable(release).await;
+        seconds.push(backups.wait_restorable(release).await);
     }
+    seconds.iter().for_each(|it| backups.assert_covers(it));
     // Before the finalization, the old release can restore the new release's backups.
     let revision = cluster.raw(0).revision().await;
     for command in for_old_release(&backups.of(&cluster).await) {

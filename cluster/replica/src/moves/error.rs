@@ -39,3 +39,9 @@ impl From<InvalidContents> for MoveError {
         refused(format!("the tenant is invalid: {error}"))
     }
 }
+
+impl From<std::io::Error> for MoveError {
+    fn from(error: std::io::Error) -> MoveError {
+        refused(format!("cannot read the backup again: {error}"))
+    }
+}

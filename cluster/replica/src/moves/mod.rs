@@ -25,7 +25,7 @@ pub use level::{check_levels, target_protections};
 pub use orders::{
     FORCED_WARNING, check_movable, check_quarantine, confirm_moved, forced_step, inquiry,
 };
-pub use restore::{ArchivedTenant, SiteRestore};
+pub use restore::SiteRestore;
 pub use risks::{Assessment, Risk};
 pub use source::send;
 pub use target::receive;

@@ -12,37 +12,13 @@ use holdfast_auth::Caller;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, Offer, Protections, TransferRequest, TransferResponse};
 use holdfast_state::{
-    Command, ImportStep, Move, RowHash, RowSteps, TenantRecord, TenantRecords, TenantUid,
-    final_steps,
+    Command, ImportStep, Move, RowHash, RowSteps, TenantImage, TenantRecord, TenantUid, final_steps,
 };
-use holdfast_storage::{Row, TenantId};
+use holdfast_storage::TenantId;
 
 const NO_PLATFORM_CA: &str = "the tenant's certificates from the lost platform's CA would not \
                               work. To keep them, give that CA as --source-ca-file, and use a \
                               target whose --trusted-ca-file has exactly the CAs of that file";
-
-/// Passes rows to its argument, in the order of their revisions.
-type ReadRows<'a> =
-    &'a dyn Fn(&mut dyn FnMut(Row) -> Result<(), MoveError>) -> Result<(), MoveError>;
-
-/// A tenant in a backup.
-pub struct ArchivedTenant<'a> {
-    /// Its record in the registry.
-    pub record: &'a TenantRecord,
-    /// Its decoded state records. On the target, the tenant has their revision and is compacted
-    /// there.
-    pub records: &'a TenantRecords,
-    /// The state records for which `records` has no place, numbered as those of `default`.
-    pub other_records: Vec<(Bytes, Bytes)>,
-    /// The rows that this compaction keeps.
-    pub read_rows: ReadRows<'a>,
-    /// Their size for its quota.
-    pub bytes: u64,
-    /// The format level of the backup.
-    pub level: u32,
-    /// The time of its state, in milliseconds since the epoch.
-    pub time_ms: u64,
-}
 
 /// Restores tenants of one lost cluster into one running cluster.
 pub struct SiteRestore<'a> {
@@ -76,15 +52,15 @@ impl SiteRestore<'_> {
         Ok((self.call)(&self.request(uid))?.serves())
     }
 
-    /// Copies a tenant, and opens it on the target.
-    pub fn send(&self, tenant: &ArchivedTenant<'_>) -> Result<(), MoveError> {
-        check_levels(tenant.level, self.target.level)?;
+    /// Copies a tenant that is compacted at its revision, and opens it on the target.
+    pub fn send(&self, tenant: &TenantImage) -> Result<(), MoveError> {
+        check_levels(tenant.origin.level, self.target.level)?;
         let result = self.transfer(tenant, self.offer(tenant)?);
         if let Err(MoveError::Refused(_)) = result {
             // If this fails, the next attempt replaces the copy.
             let _ = (self.call)(&TransferRequest {
                 step: Some(Step::DiscardSeconds(0)),
-                ..self.request(tenant.record.uid)
+                ..self.request(tenant.settings.uid)
             });
         }
         result
@@ -108,7 +84,7 @@ impl SiteRestore<'_> {
     /// Builds the offer that describes the tenant to the target, and refuses risks that were not
     /// accepted. A backup lacks the lost cluster's settings, so they are taken to equal the
     /// target's, except for what the backup's contents show.
-    fn offer(&self, tenant: &ArchivedTenant<'_>) -> Result<Offer, MoveError> {
+    fn offer(&self, tenant: &TenantImage) -> Result<Offer, MoveError> {
         let target = target_protections(self.target)?;
         let auth = &tenant.records.auth;
         let source = Protections {
@@ -124,7 +100,7 @@ impl SiteRestore<'_> {
         };
         let record = TenantRecord {
             last_move: Some(Box::new(self.as_move())),
-            ..tenant.record.clone()
+            ..tenant.settings.clone()
         };
         let mut found = Assessment::without_size(auth, &record, &source, target);
         for (risk, text) in &mut found.risks {
@@ -137,19 +113,19 @@ impl SiteRestore<'_> {
             return Err(refused(format!("it needs {needed}")));
         }
         Ok(Offer {
-            bytes: tenant.bytes,
+            bytes: tenant.counts.bytes,
             leases: tenant.records.leases.len() as u64,
-            backup_time_ms: Some(tenant.time_ms),
+            backup_time_ms: Some(tenant.origin.time_ms),
             ..found.offer
         })
     }
 
-    fn transfer(&self, tenant: &ArchivedTenant<'_>, offer: Offer) -> Result<(), MoveError> {
+    fn transfer(&self, tenant: &TenantImage, offer: Offer) -> Result<(), MoveError> {
         let run = |step| {
             let copy = (self.call)(&TransferRequest {
-                level: tenant.level,
+                level: tenant.origin.level,
                 step: Some(step),
-                ..self.request(tenant.record.uid)
+                ..self.request(tenant.settings.uid)
             })?;
             match copy.state() {
                 CopyState::Missing | CopyState::Discarded => Err(refused(
@@ -170,7 +146,7 @@ impl SiteRestore<'_> {
             tenant.records.revision,
         );
         let (mut steps, mut hash) = (RowSteps::after(first), RowHash::default());
-        (tenant.read_rows)(&mut |row| {
+        tenant.rows().try_each(|row| {
             hash.add(&row);
             steps.push(row).map_or(Ok(()), import)
         })?;
@@ -183,10 +159,7 @@ impl SiteRestore<'_> {
         })?;
 
         // Send the users, leases and other state records, and let the target begin to serve.
-        let mut records = tenant.other_records.clone();
-        records.extend(tenant.records.encode(TenantId::DEFAULT));
-        records.sort_unstable();
-        final_steps(&records, revision)
+        final_steps(&tenant.stored_records(TenantId::DEFAULT), revision)
             .into_iter()
             .try_for_each(import)?;
         match run(Step::Open(offer))?.state() {

@@ -1,27 +1,27 @@
 //! `restore cluster`: creates the data directory of one member of a new cluster.
 
+mod bump;
 mod directory;
 mod owner;
 mod store;
 mod time;
 
-use std::{collections::HashMap, env, path::Path, sync::Arc};
+use std::{collections::HashMap, env, path::Path};
 
 use bytes::Bytes;
-use holdfast_backup::continuous::RestoredAccess;
-use holdfast_backup::file::{Backup, BackupError, BumpError, Origin, with_progress, write_rows};
+use holdfast_backup::{continuous::timeline_id, file::ProgressBar};
 use holdfast_config::Config;
 use holdfast_state::{
-    REVISION_STEP, Registry, ResetTenant, TenantRecord, TenantRecords, Timeline, raised_revision,
-    registry_record_tenant, renumbered_key,
+    Origin, REVISION_STEP, TenantImage, TenantRecord, Timeline, raised_revision,
+    registry_record_tenant,
 };
 use holdfast_storage::{TenantId, level::TIMELINE_CLAIMS_LEVEL};
 
 use super::{
-    DRY_RUN_MESSAGE, Error, downloads,
+    DRY_RUN_MESSAGE, Error,
     downloads::Downloads,
     failure,
-    found::{Found, Selection, Tenant},
+    found::{Found, Selection, check_has_keys},
     member, on_thread, print,
     source::Source,
 };
@@ -29,7 +29,7 @@ use crate::{
     Failure,
     cli::{RestoreClusterArgs, as_settings},
 };
-use store::RowSender;
+use bump::check_bump;
 use time::RestoreTime;
 
 const DEFAULT: &str = "default";
@@ -67,7 +67,7 @@ pub(crate) async fn cluster(args: &RestoreClusterArgs) -> Result<(), Failure> {
 
 impl MemberRestore {
     fn new(args: &RestoreClusterArgs) -> Result<MemberRestore, Error> {
-        BumpError::check(args.bump_revision, args.mark_compacted, 0)?;
+        check_bump(args.bump_revision, args.mark_compacted, 0)?;
         let flags = &args.selection.source;
         let settings = [
             as_settings(&args.member),
@@ -102,31 +102,24 @@ impl MemberRestore {
         // tenants.
         let has_others = found.tenants.len() > 1;
         found.require(|it| {
-            let is_restorable = !it.lacks_keys || (it.id == TenantId::DEFAULT && has_others);
+            let is_restorable = !it.lacks_keys() || (it.id == TenantId::DEFAULT && has_others);
             if is_restorable {
                 Ok(())
             } else {
-                it.check_has_keys()
+                check_has_keys(it)
             }
         });
         let mut found = found.complete()?;
-        found.check_issuers()?;
         check_distinct_cas(&found.tenants)?;
         match found.tenants.first() {
             None => return Err("--exclude leaves no tenant".into()),
             Some(first) if first.id == TenantId::DEFAULT => {}
             Some(first) => {
-                let origin = first.contents.origin;
-                let access = found.excluded_default.take();
-                found
-                    .tenants
-                    .insert(0, empty_default(origin, access, directory)?);
+                let default = empty_default(first, found.excluded_default.take())?;
+                found.tenants.insert(0, default);
             }
         }
-        found
-            .tenants
-            .iter_mut()
-            .for_each(Tenant::suspend_if_in_doubt);
+        found.suspend_those_in_doubt();
         print(found.summary());
         Ok(found)
     }
@@ -143,13 +136,13 @@ impl MemberRestore {
             // Afterwards, different states of a tenant would have the same revision.
             let backup_checksum = store::checksum(&records(&found, time));
             let revisions = self.raise_revisions(&mut found.tenants, time)?;
+            let _bar = ProgressBar::of_images("restoring", &mut found.tenants);
             let cluster = store::RestoredCluster {
                 found: &found,
                 records: records(&found, time),
                 id: format!("{backup_checksum:x} {:x}", time.map_or(0, |it| it.unix_ms)),
             };
-            let read = |rows: &mut RowSender| self.read_rows(&found, rows);
-            Ok(store::restore(&self.config, directory, &cluster, read)? + &revisions + &warnings)
+            Ok(store::restore(&self.config, directory, &cluster)? + &revisions + &warnings)
         })?;
         text += match time {
             Some(time) => time.finish(),
@@ -163,13 +156,13 @@ impl MemberRestore {
     /// Returns a line for each tenant whose revision it has raised.
     fn raise_revisions(
         &self,
-        tenants: &mut [Tenant],
+        tenants: &mut [TenantImage],
         time: Option<&RestoreTime>,
     ) -> Result<String, Error> {
         let mut text = String::new();
         for tenant in tenants.iter_mut().filter(|it| !it.is_importing()) {
-            let last = tenant.contents.records.revision;
-            BumpError::check(self.bump, self.bump > 0, last)?;
+            let last = tenant.records.revision;
+            check_bump(self.bump, self.bump > 0, last)?;
             let revision = match time.map(|time| raised_revision(last, time.unix_ms)) {
                 // A usual bump would only get ahead of the clock, and so of the next restore.
                 Some(raised) if self.bump <= REVISION_STEP => raised,
@@ -177,45 +170,23 @@ impl MemberRestore {
                 None if self.bump == 0 => continue,
                 None => last + self.bump,
             };
-            BumpError::check(revision - last, true, last)?;
-            tenant.contents.continue_at(revision);
+            check_bump(revision - last, true, last)?;
+            tenant.continue_at(revision);
             text += &format!(
                 "Tenant {} continues at revision {revision}.\n",
-                tenant.record.name
+                tenant.settings.name
             );
         }
         Ok(text)
     }
-
-    /// Reads the rows again, in the order of the tenants.
-    fn read_rows(&self, found: &Found, rows: &mut RowSender) -> Result<(), Error> {
-        let mut encrypted = Vec::new();
-        for tenant in &found.tenants {
-            match &tenant.file {
-                Some(file) => with_progress("restoring", |progress| {
-                    file.read_rows(progress, |row| rows.add(tenant.id, row))
-                })?,
-                None => encrypted.push(tenant.id),
-            }
-        }
-        if let (Some(snapshot), Some(keys), false) =
-            (&found.snapshot, &self.source.keys, encrypted.is_empty())
-        {
-            let platform = snapshot.platform()?.ok_or("the snapshot has changed")?;
-            with_progress("restoring", |progress| {
-                platform.read_rows(keys, &encrypted, progress, &mut |id, row| rows.add(id, row))
-            })?;
-        }
-        Ok(())
-    }
 }
 
 /// A CA that a removed tenant had last may belong to another one at the end of the timeline.
-fn check_distinct_cas(tenants: &[Tenant]) -> Result<(), String> {
+fn check_distinct_cas(tenants: &[TenantImage]) -> Result<(), String> {
     let mut owners = HashMap::new();
     for TenantRecord {
         name, client_cas, ..
-    } in tenants.iter().map(|it| &it.record)
+    } in tenants.iter().map(|it| &it.settings)
     {
         for ca in client_cas {
             if let Some(other) = owners
@@ -232,39 +203,29 @@ fn check_distinct_cas(tenants: &[Tenant]) -> Result<(), String> {
 }
 
 /// The tenant `default` of a cluster that is restored without it. It keeps its revocations.
-fn empty_default(
-    origin: Origin,
-    access: Option<RestoredAccess>,
-    directory: &Path,
-) -> Result<Tenant, Error> {
-    let id = TenantId::DEFAULT;
-    let mut records = TenantRecords::decode(&ResetTenant::at(1)?.records(id), id)?;
-    let revocations = access.iter().flat_map(|it| it.auth.revocations());
-    records
-        .auth
-        .replace_revocations(revocations.cloned().collect());
-    downloads::create(directory)?;
-    let (file, _) = Backup::in_temporary_file(directory, |file| {
-        write_rows(records, origin, file, |_| Ok(())).map_err(BackupError::Io)
-    })?;
-    let record = Registry::default()
-        .get(id)
-        .map(|it| TenantRecord::clone(it));
-    let mut tenant = Tenant::new(id, record.unwrap_or_default(), file.contents.clone());
-    tenant.file = Some(Arc::new(file));
+fn empty_default(other: &TenantImage, excluded: Option<TenantImage>) -> Result<TenantImage, Error> {
+    let origin = Origin {
+        cluster_id: other.origin.cluster_id,
+        level: other.origin.level,
+        ..Origin::default()
+    };
+    let mut default = TenantImage::of_reset(TenantId::DEFAULT, 1, origin)?;
+    default.open();
     let doubt = "default has no keys, and only the user root, without a password";
-    tenant.doubts.push(doubt.to_owned());
-    tenant
-        .doubts
-        .extend(access.into_iter().flat_map(|it| it.doubts));
-    Ok(tenant)
+    default.doubts.push(doubt.to_owned());
+    if let Some(excluded) = excluded {
+        let revocations = excluded.records.auth.revocations().cloned().collect();
+        default.records.auth.replace_revocations(revocations);
+        default.doubts.extend(excluded.doubts);
+    }
+    Ok(default)
 }
 
 /// All state records of the new cluster.
 fn records(found: &Found, time: Option<&RestoreTime>) -> Vec<(Bytes, Bytes)> {
     let mut records = vec![holdfast_state::level_record(found.level())];
     if let Some(timeline) = &found.continued_timeline {
-        let parent = u128::from_str_radix(timeline, 16).unwrap_or(0);
+        let parent = u128::from_str_radix(timeline_id(timeline), 16).unwrap_or(0);
         let timeline = match time.filter(|_| found.level() >= TIMELINE_CLAIMS_LEVEL) {
             Some(time) => Timeline::restored_from(parent, time.read_until_ms(found)),
             None => Timeline::child_of(parent),
@@ -273,7 +234,7 @@ fn records(found: &Found, time: Option<&RestoreTime>) -> Vec<(Bytes, Bytes)> {
     }
     if let Some(mut registry) = found.registry.clone() {
         for tenant in found.tenants.iter().filter(|it| it.id != TenantId::DEFAULT) {
-            registry.replace_record(tenant.id, tenant.record.clone());
+            registry.replace_record(tenant.id, tenant.settings.clone());
         }
         registry.prepare_restore();
         records.extend(registry.to_records());
@@ -281,13 +242,7 @@ fn records(found: &Found, time: Option<&RestoreTime>) -> Vec<(Bytes, Bytes)> {
         records.retain(|(key, _)| registry_record_tenant(key).is_none_or(is_restored));
     }
     for tenant in &found.tenants {
-        records.extend(tenant.contents.records.encode(tenant.id));
-        records.extend(
-            tenant
-                .other_records
-                .iter()
-                .filter_map(|(key, value)| Some((renumbered_key(key, tenant.id)?, value.clone()))),
-        );
+        records.extend(tenant.stored_records(tenant.id));
     }
     records
 }

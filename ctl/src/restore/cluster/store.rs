@@ -3,13 +3,13 @@
 use super::directory::NewDirectory;
 use crate::restore::{Error, failed_at, found::Found};
 use bytes::Bytes;
-use holdfast_backup::file::BackupError;
 use holdfast_config::{Config, Profile};
 use holdfast_node::bootstrap::{self, RESTORED_POSITION};
+use holdfast_state::{ServingState, TenantImage, staging_id};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::snapshot::StoreBuilder;
 use holdfast_storage::{Change, Row, TenantId, crc32c};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
 use std::sync::mpsc::{self, SyncSender};
 
@@ -27,48 +27,47 @@ pub(super) struct RestoredCluster<'a> {
     pub(super) id: String,
 }
 
-/// Takes the rows of the new cluster, in the order of tenants and revisions.
-pub(super) struct RowSender {
-    batches: SyncSender<Vec<(TenantId, Row)>>,
-    batch: Vec<(TenantId, Row)>,
-    bytes: usize,
-}
-
-impl RowSender {
-    pub(super) fn add(&mut self, tenant: TenantId, row: Row) -> Result<(), BackupError> {
-        self.bytes += size_of::<Row>() + row.key.len() + row.value.len();
-        self.batch.push((tenant, row));
-        if self.bytes < BATCH_BYTES {
+/// Sends the rows of all tenants, in the order of tenants and revisions.
+fn send_rows(
+    tenants: &[TenantImage],
+    batches: &SyncSender<Vec<(TenantId, Row)>>,
+) -> io::Result<()> {
+    // The receiver ends early only with an error of its own.
+    let send = |batch| {
+        batches
+            .send(batch)
+            .map_err(|_| ErrorKind::BrokenPipe.into())
+    };
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut add = |owner, row: Row| {
+        bytes += size_of::<Row>() + row.key.len() + row.value.len();
+        batch.push((owner, row));
+        if bytes < BATCH_BYTES {
             return Ok(());
         }
-        self.bytes = 0;
-        // The receiver ends early only with an error of its own.
-        let sent = self.batches.send(std::mem::take(&mut self.batch));
-        sent.map_err(|_| BackupError::Io(ErrorKind::BrokenPipe.into()))
+        bytes = 0;
+        send(std::mem::take(&mut batch))
+    };
+    for tenant in tenants {
+        tenant.rows().read(&mut |row| add(tenant.id, row))?;
+        if tenant.serving() == ServingState::RollingBack {
+            let owner = staging_id(tenant.id);
+            (tenant.rows()).read_rollback_parts(&mut |row| add(owner, row))?;
+        }
     }
+    send(batch)
 }
 
-/// Writes the rows while `read` runs on another thread; they become the store's contents only if it
+/// Writes the rows while another thread reads them; they become the store's contents only if that
 /// succeeds. Returns the text for the operator.
 pub(super) fn restore(
     config: &Config,
     directory: &NewDirectory,
     restored: &RestoredCluster<'_>,
-    read: impl FnOnce(&mut RowSender) -> Result<(), Error> + Send,
 ) -> Result<String, Error> {
     let data_dir = &directory.data_dir;
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
-    let read = move || {
-        let mut rows = RowSender {
-            batches,
-            batch: Vec::new(),
-            bytes: 0,
-        };
-        read(&mut rows)?;
-        // If the receiver has failed, nobody reads this result.
-        let _ = rows.batches.send(rows.batch);
-        Ok::<_, Error>(())
-    };
+    let read = move || send_rows(&restored.found.tenants, &batches);
     std::thread::scope(|scope| {
         let reading = std::thread::Builder::new().spawn_scoped(scope, read);
         let reading = reading.map_err(|error| failed_at(data_dir.root(), error))?;
@@ -103,15 +102,15 @@ fn bootstrap_member(
 ) -> Result<String, Error> {
     let data_dir = &directory.data_dir;
     let RestoredCluster { found, records, id } = restored;
-    let contents = &found.tenants.first().ok_or("there is no tenant")?.contents;
+    let default = found.tenants.first().ok_or("there is no tenant")?;
     // The restored cluster gets a new ID even if names, URLs and token are unchanged. Its members
     // must not connect to members of the old cluster. Nor must members form a cluster that have
     // different backups, or different profiles, with which they apply commands differently.
     let token = format!(
         "{} restored from {:x} with {} keys and records {:x}, strict: {}, {id}",
         config.initial_cluster_token,
-        contents.origin.cluster_id,
-        contents.keys,
+        default.origin.cluster_id,
+        default.counts.keys,
         checksum(records),
         config.profile == Profile::Strict,
     );
@@ -131,7 +130,7 @@ fn bootstrap_member(
     data_dir.write_identity(&identity)?;
 
     let what = match found.tenants.len() {
-        1 => format!("revision {}", contents.records.revision),
+        1 => format!("revision {}", default.records.revision),
         count => format!("{count} tenants"),
     };
     let encryption = match directory.keyring {

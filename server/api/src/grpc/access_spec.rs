@@ -4,8 +4,8 @@
 use crate::grpc::status;
 use holdfast_auth::{
     AccessSpec, AuthError, AuthState, Bindings, Issuer, LimitChanges, Permission, PermissionKind,
-    Role, UserLimit, UserLimits, UserSpec, check_name, is_administrative, is_built_in,
-    token::IssuerKeys,
+    RevocationTarget, Role, UserLimit, UserLimits, UserSpec, check_name, is_administrative,
+    is_built_in, token::IssuerKeys,
 };
 use holdfast_proto::authpb::{self, permission::Type};
 use holdfast_proto::{FIELD_HEADER, admin as pb};
@@ -271,6 +271,26 @@ pub fn from_wire<E: Display>(
     })
 }
 
+/// Converts a revocation's target to the wire format.
+pub fn revocation_to_wire(target: &RevocationTarget) -> pb::RevocationTarget {
+    let mut wire = pb::RevocationTarget::default();
+    match target {
+        RevocationTarget::Certificate { serial, issuer } => {
+            wire.serial = serial.to_string();
+            wire.ca_name_sha256 = issuer.iter().flatten().copied().collect();
+        }
+        RevocationTarget::User {
+            name,
+            issued_before,
+        } => (wire.user, wire.issued_before_unix) = (name.to_string(), *issued_before),
+        RevocationTarget::Subject {
+            issuer_url,
+            subject,
+        } => (wire.issuer, wire.subject) = (issuer_url.to_string(), subject.to_string()),
+    }
+    wire
+}
+
 /// Converts a spec to the wire format.
 pub fn to_wire(spec: &AccessSpec) -> pb::AccessSpec {
     let limits = |limits: UserLimits| {
@@ -307,7 +327,7 @@ pub fn to_wire(spec: &AccessSpec) -> pb::AccessSpec {
         subjects: bindings(&issuer.subjects),
         groups: bindings(&issuer.groups),
         keys: issuer.keys_text().to_owned(),
-        require_uid: (!issuer.requires_uid).then_some(false),
+        require_uid: None,
     });
     pb::AccessSpec {
         roles: roles.collect(),

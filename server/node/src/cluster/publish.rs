@@ -6,7 +6,6 @@ use crate::raft::propose::ProposeError;
 use holdfast_replica::{Publication, PublicationStatus};
 use holdfast_state::{MemberVersion, Refusal};
 use holdfast_storage::TenantId;
-use holdfast_storage::level::LevelError;
 use std::time::Duration;
 
 /// Why a member cannot publish its attributes.
@@ -20,9 +19,6 @@ pub enum PublishError {
         "this member ran on another data directory before, which was lost or replaced. Remove the member from the cluster, and add it again as a new one"
     )]
     Wiped,
-    /// The cluster's state needs the rules of an older release.
-    #[error(transparent)]
-    Level(#[from] LevelError),
 }
 
 /// Delay after a failed proposal.
@@ -44,14 +40,6 @@ fn publication(node: &Node) -> Publication {
     }
 }
 
-/// Checks that the applied state needs no rules of an older release.
-fn check_state(node: &Node) -> Result<(), LevelError> {
-    if node.state.tenants.members().has_old_level() {
-        return Err(LevelError::OldCluster);
-    }
-    node.state.tenants.check_issuers()
-}
-
 /// Publishes changed attributes. Waits for a leader without a timeout.
 pub async fn publish(node: &Node) -> Result<(), PublishError> {
     let mut has_caught_up = false;
@@ -62,14 +50,11 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
             PublicationStatus::Wiped => return Err(PublishError::Wiped),
             PublicationStatus::NotYetAdded => None,
             PublicationStatus::Differs(_) if lacks_space_for_promotion(node) => None,
-            // Until the log is replayed, a finalized cluster can look like one that is too old, and
-            // an upgraded one like a new one, which starts at the newest level.
-            _ if !has_caught_up
-                && (check_state(node).is_err() || publication.version.level > members.level()) =>
-            {
+            // Until the log is replayed, an upgraded cluster can look like a new one, which starts
+            // at the newest level.
+            _ if !has_caught_up && publication.version.level > members.level() => {
                 has_caught_up = node.linearizable(&node.state.default_tenant).await.is_ok();
                 if has_caught_up {
-                    check_state(node)?;
                     continue;
                 }
                 None

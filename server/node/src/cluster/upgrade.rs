@@ -54,7 +54,7 @@ impl Node {
             |tenant: &Arc<Tenant>| tenant.revision() == 1 && tenant.auth().revision() == 1;
         match members.version() {
             _ if !self.is_cluster_strict() => newest_level(),
-            Some(lowest) => lowest.level.min(newest_level()),
+            Some(lowest) => lowest.level.max(members.level()).min(newest_level()),
             // The first member of a new cluster. A restored one has data, and keeps its level.
             None if tenants.all().iter().all(is_empty) => newest_level(),
             None => members.level(),

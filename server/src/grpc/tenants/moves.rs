@@ -16,10 +16,10 @@ use holdfast_replica::moves::{
 };
 use holdfast_state::{
     Command, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, Tenant, TenantChange,
-    TenantError, TenantRecord, TenantUid, issuers_without_uid,
+    TenantError, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::{LevelError, TIMED_FORCED_ABORT_LEVEL};
+use holdfast_storage::level::TIMED_FORCED_ABORT_LEVEL;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -170,13 +170,6 @@ impl TenantsService<'_> {
         record: &TenantRecord,
         last: &Move,
     ) -> Result<pb::TenantMoveResponse, Status> {
-        // With such an issuer, no member would start again.
-        let (id, _) = self.record_named(&record.name)?;
-        if let Some(tenant) = self.state.tenants.get(id) {
-            let old = issuers_without_uid(&record.name, &tenant.auth_copy());
-            LevelError::check_issuers(old)
-                .map_err(|it| Status::failed_precondition(format!("etcdserver: {it}")))?;
-        }
         let target_state = self.query_target(record.uid, last).await;
         let has_time = self.state.tenants.members().level() >= TIMED_FORCED_ABORT_LEVEL;
         let unix_ms = has_time.then(super::unix_ms);

@@ -1,7 +1,6 @@
 //! Why the archive cannot be read or written.
 
 use crate::continuous::store_failure;
-use crate::file::BackupError;
 use crate::file::encryption::KeyError;
 use holdfast_state::RestoreError;
 use holdfast_storage::backend::ReadError;
@@ -58,9 +57,6 @@ pub enum ArchiveError {
     /// A newer release has written the timeline.
     #[error("{0}")]
     Level(#[from] holdfast_storage::level::LevelError),
-    /// The rows of a chain do not fit together.
-    #[error("{0}")]
-    Contents(#[from] BackupError),
     /// Another process wrote first, or the member's state has changed. The operation can be
     /// repeated.
     #[error("{0}")]

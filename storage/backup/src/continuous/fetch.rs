@@ -4,18 +4,17 @@
 //! An increment names the part before it. So a chain ends at its first lost section, and an object
 //! that has no section of it may be lost without harm.
 
-use crate::continuous::file::Download;
+use crate::continuous::file::{Download, NewDownload};
 use crate::continuous::manifest::Object;
 use crate::continuous::stream::{CHECKPOINT_OBJECTS, Section, StreamObject, stream_directory};
 use crate::continuous::{Archive, ArchiveError, Chain, Part};
-use crate::file::{ClosedFile, ReadAt, TemporaryFile};
-use futures::{StreamExt, stream};
+use crate::file::{ReadAt, TemporaryFile};
+use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::HashMap;
 use std::io::Write;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use tempfile::NamedTempFile;
 
 /// The [`Chain::weight`] of a batch, unless it is a single chain. It bounds the temporary space,
 /// and the memory for the descriptions of sections to about 80 MB.
@@ -114,11 +113,8 @@ impl Fetcher<'_> {
     /// # Errors
     /// Any but damage, which ends a chain early.
     pub(crate) async fn fetch(&self, chains: &[&Chain]) -> Result<Vec<FetchedChain>, ArchiveError> {
-        let mut linked = Vec::from_iter(chains.iter().map(|chain| LinkedChain {
-            chain,
-            parts: vec![(chain.full.clone(), 0..0)],
-            gap: None,
-        }));
+        let beginnings = stream::iter(0..chains.len()).map(|at| self.beginning_of(chains[at]));
+        let mut linked: Vec<_> = beginnings.buffered(FILES_IN_FLIGHT).try_collect().await?;
         let sections: Arc<dyn ReadAt> = Arc::new(self.read_stream(&mut linked).await?);
         let (mut fetched, mut wanted) = (Vec::new(), Vec::new());
         for (
@@ -169,6 +165,20 @@ impl Fetcher<'_> {
             }
         }
         Ok(fetched)
+    }
+
+    /// The parts of a chain that are known without the stream.
+    async fn beginning_of<'a>(&self, chain: &'a Chain) -> Result<LinkedChain<'a>, ArchiveError> {
+        let listed = match chain.old_listing.is_empty() {
+            true => Ok(vec![chain.full.clone()]),
+            false => self.archive.old_parts(chain).await,
+        };
+        let (parts, gap) = match listed {
+            Ok(parts) => (parts, None),
+            Err(error) => (Vec::new(), Some(Gap::of(None, error)?)),
+        };
+        let parts = parts.into_iter().map(|part| (part, 0..0)).collect();
+        Ok(LinkedChain { chain, parts, gap })
     }
 
     /// Links the sections of the chains, and returns the file with their contents.
@@ -269,16 +279,12 @@ impl Fetcher<'_> {
     }
 
     async fn download(&self, chain: &Chain, object: &Object) -> Result<Download, ArchiveError> {
-        let (file, path) = NamedTempFile::new_in(self.directory)?.into_parts();
-        let mut file = TemporaryFile::new(file)?;
-        self.archive
-            .download(&chain.directory, object, &mut file)
-            .await?;
-        let bytes = file.length()?;
-        Ok(Download(
-            Arc::new(file.close(|file| ClosedFile::new(file, path))?),
-            0..bytes,
-        ))
+        let mut file = NewDownload::create(self.directory)?;
+        let downloaded = self
+            .archive
+            .download(&chain.directory, object, &mut file.out);
+        downloaded.await?;
+        Ok(file.finish()?)
     }
 }
 

@@ -2,20 +2,21 @@
 //! sequence of protobuf messages, each preceded by its length.
 
 use crate::continuous::clock::RevisionMark;
-use crate::file::{ReadAt, TemporaryFile, check_room};
-use bytes::Bytes;
+use crate::file::{ClosedFile, ReadAt, TemporaryFile, check_room};
+use bytes::{Buf, Bytes, BytesMut};
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tempfile::NamedTempFile;
 
 /// The free space of the disk is checked after this many bytes.
 const ROOM_CHECK_BYTES: u64 = 4 << 20;
 /// A download is opened once for this many bytes.
-const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 256 << 10;
 
 /// One message of a file: a row if it has a revision, and otherwise a mark, a change before a mark,
 /// or a state record.
@@ -92,6 +93,14 @@ impl PartItem {
         }
     }
 
+    /// Returns the number of bytes that it has written.
+    pub(crate) fn write_to(&self, out: &mut impl Write) -> io::Result<u64> {
+        let encoded = self.encode_to_vec();
+        out.write_all(&(encoded.len() as u32).to_be_bytes())?;
+        out.write_all(&encoded)?;
+        Ok(4 + encoded.len() as u64)
+    }
+
     pub(crate) fn is_record(&self) -> bool {
         self.main == 0 && self.mark.is_none() && self.change.is_none()
     }
@@ -133,14 +142,12 @@ impl PartWriter {
     }
 
     pub(crate) fn add(&mut self, item: &PartItem) -> io::Result<()> {
-        let encoded = item.encode_to_vec();
-        self.bytes += 4 + encoded.len() as u64;
+        self.bytes += item.write_to(&mut self.out)?;
         if self.bytes > self.checked_bytes + ROOM_CHECK_BYTES {
             check_room(&self.directory, 0)?;
             self.checked_bytes = self.bytes;
         }
-        self.out.write_all(&(encoded.len() as u32).to_be_bytes())?;
-        self.out.write_all(&encoded)
+        Ok(())
     }
 
     pub(crate) fn finish(self) -> io::Result<TemporaryFile> {
@@ -152,32 +159,58 @@ impl PartWriter {
 #[derive(Clone)]
 pub(crate) struct Download(pub(crate) Arc<dyn ReadAt>, pub(crate) Range<u64>);
 
-impl Read for Download {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = (self.1.end - self.1.start).min(buffer.len() as u64);
-        if length > 0 {
-            self.0.fill(&mut buffer[..length as usize], self.1.start)?;
-        }
-        self.1.start += length;
-        Ok(length as usize)
+/// A temporary file that becomes a [`Download`].
+pub(crate) struct NewDownload {
+    pub(crate) out: BufWriter<TemporaryFile>,
+    path: tempfile::TempPath,
+}
+
+impl NewDownload {
+    pub(crate) fn create(directory: &Path) -> io::Result<NewDownload> {
+        let (file, path) = NamedTempFile::new_in(directory)?.into_parts();
+        let out = BufWriter::new(TemporaryFile::new(file)?);
+        Ok(NewDownload { out, path })
+    }
+
+    pub(crate) fn finish(self) -> io::Result<Download> {
+        let file = self.out.into_inner()?;
+        let bytes = file.length()?;
+        let file = file.close(|file| ClosedFile::new(file, self.path))?;
+        Ok(Download(Arc::new(file), 0..bytes))
     }
 }
 
 impl Download {
+    /// Passes on the items. Their keys and values share a block of the file, so copy what you keep.
     pub(crate) fn items(&self, mut each: impl FnMut(PartItem) -> io::Result<()>) -> io::Result<()> {
-        let capacity = (self.1.end - self.1.start).min(READ_BYTES as u64);
-        let mut file = BufReader::with_capacity(capacity as usize, self.clone());
-        while !file.fill_buf()?.is_empty() {
-            let mut length = [0; 4];
-            file.read_exact(&mut length)?;
-            let length = u32::from_be_bytes(length) as usize;
+        let (mut unread, mut block) = (self.1.clone(), Bytes::new());
+        while !(block.is_empty() && unread.is_empty()) {
+            self.refill(&mut block, 4, &mut unread)?;
+            let length = block.get_u32() as usize;
             if length > RECORD_MAX_BYTES {
                 return Err(io::Error::other("a row is longer than Holdfast permits"));
             }
-            let mut encoded = vec![0; length];
-            file.read_exact(&mut encoded)?;
-            each(PartItem::decode(Bytes::from(encoded))?)?;
+            self.refill(&mut block, length, &mut unread)?;
+            each(PartItem::decode(block.split_to(length))?)?;
         }
+        Ok(())
+    }
+
+    /// Extends `block` to at least `length` bytes.
+    fn refill(&self, block: &mut Bytes, length: usize, unread: &mut Range<u64>) -> io::Result<()> {
+        let Some(missing @ 1..) = length.checked_sub(block.len()) else {
+            return Ok(());
+        };
+        let added = (unread.end - unread.start).min(missing.max(READ_BYTES) as u64) as usize;
+        if added < missing {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut next = BytesMut::zeroed(block.len() + added);
+        let (known, new) = next.split_at_mut(block.len());
+        known.copy_from_slice(block);
+        self.0.fill(new, unread.start)?;
+        unread.start += added as u64;
+        *block = next.freeze();
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use crate::continuous::clock::unix_ms;
 use crate::continuous::fetch::FetchedChain;
 use crate::continuous::{ArchiveError, Chain, Downloaded, Recovery, Target, merge};
 use holdfast_auth::{AuthState, Revocation, RevocationId};
-use holdfast_state::{TenantRecords, TenantUid};
+use holdfast_state::{TenantImage, TenantRecords, TenantUid};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
 
@@ -14,22 +14,6 @@ const NAMES_SHOWN: usize = 10;
 
 type Revocations = BTreeMap<RevocationId, Revocation>;
 
-/// The access to one tenant in the state that is restored.
-pub struct RestoredAccess {
-    /// The tenant.
-    pub uid: TenantUid,
-    /// Its users and revocations. Only the revocations are changed.
-    pub auth: AuthState,
-    /// Its number in the timeline that the state comes from, if it comes from one.
-    pub number: Option<TenantId>,
-    /// The time of the state in milliseconds since the epoch, or 0.
-    pub time_ms: u64,
-    /// Why it may accept withdrawn credentials.
-    pub doubts: Vec<String>,
-    /// What else has happened since, in whole sentences.
-    pub notes: Vec<String>,
-}
-
 /// The last access to a tenant that can be read in a timeline.
 struct LastAccess {
     auth: AuthState,
@@ -37,46 +21,36 @@ struct LastAccess {
     is_at_end: bool,
 }
 
-impl RestoredAccess {
-    /// The access of a state that comes from no timeline.
-    pub fn new(uid: TenantUid, auth: AuthState) -> RestoredAccess {
-        RestoredAccess {
-            uid,
-            auth,
-            number: None,
-            time_ms: 0,
-            doubts: Vec::new(),
-            notes: Vec::new(),
-        }
+fn note(tenant: &mut TenantImage, text: &str, names: Vec<String>) {
+    if !names.is_empty() {
+        let more = names.len().saturating_sub(NAMES_SHOWN);
+        let rest = (more > 0).then(|| format!(" and {more} more"));
+        let shown = names[..names.len() - more].join(", ");
+        let note = format!("{text}: {shown}{}.", rest.unwrap_or_default());
+        tenant.notes.push(note);
     }
+}
 
-    fn note(&mut self, text: &str, names: Vec<String>) {
-        if !names.is_empty() {
-            let more = names.len().saturating_sub(NAMES_SHOWN);
-            let rest = (more > 0).then(|| format!(" and {more} more"));
-            let shown = names[..names.len() - more].join(", ");
-            self.notes
-                .push(format!("{text}: {shown}{}.", rest.unwrap_or_default()));
-        }
-    }
-
-    fn note_users(&mut self, last: &AuthState) {
-        let mut deleted = Vec::new();
-        let mut changed = Vec::new();
-        for user in self.auth.users() {
-            let password = user.password.as_ref().map(|hash| hash.as_str());
-            match last.user(&user.name) {
-                None => deleted.push(format!("{:?}", user.name)),
-                Some(now) if now.roles != user.roles => changed.push(format!("{:?}", user.name)),
-                Some(now) if now.password.as_ref().map(|hash| hash.as_str()) != password => {
-                    changed.push(format!("{:?}", user.name));
-                }
-                Some(_) => {}
+fn note_users(tenant: &mut TenantImage, last: &AuthState) {
+    let mut deleted = Vec::new();
+    let mut changed = Vec::new();
+    for user in tenant.records.auth.users() {
+        let password = user.password.as_ref().map(|hash| hash.as_str());
+        match last.user(&user.name) {
+            None => deleted.push(format!("{:?}", user.name)),
+            Some(now) if now.roles != user.roles => changed.push(format!("{:?}", user.name)),
+            Some(now) if now.password.as_ref().map(|hash| hash.as_str()) != password => {
+                changed.push(format!("{:?}", user.name));
             }
+            Some(_) => {}
         }
-        self.note("It has users that were deleted since", deleted);
-        self.note("It has earlier roles or passwords of the users", changed);
     }
+    note(tenant, "It has users that were deleted since", deleted);
+    note(
+        tenant,
+        "It has earlier roles or passwords of the users",
+        changed,
+    );
 }
 
 fn revocations_of(auth: &AuthState) -> Revocations {
@@ -115,10 +89,10 @@ impl Recovery {
     /// [`ArchiveError`], except for damaged or missing objects.
     pub async fn apply_later_access(
         &self,
-        tenants: &mut [RestoredAccess],
+        tenants: &mut [TenantImage],
         downloaded: Option<&Downloaded>,
     ) -> Result<(), ArchiveError> {
-        let mut lists = Vec::from_iter(tenants.iter().map(|it| revocations_of(&it.auth)));
+        let mut lists = Vec::from_iter(tenants.iter().map(|it| revocations_of(&it.records.auth)));
         // The ends of timelines that no other continues. A withdrawal in another does not count.
         let mut ends = vec![Revocations::new(); tenants.len()];
         let mut newest = vec![None; tenants.len()];
@@ -129,7 +103,7 @@ impl Recovery {
             let found = timeline.last_access(tenants, downloaded.filter(|_| is_own));
             for (at, last) in found.await?.into_iter().enumerate() {
                 let tenant = &mut tenants[at];
-                let has_tenant = !timeline.chains_of(&tenant.uid.to_string()).is_empty();
+                let has_tenant = !timeline.chains_of(&tenant.uid().to_string()).is_empty();
                 if has_tenant && last.as_ref().is_none_or(|it| !it.is_at_end) {
                     tenant.doubts.push(format!(
                         "its revocations at the end of {} cannot be read",
@@ -140,10 +114,17 @@ impl Recovery {
                 let listed = revocations_of(&last.auth);
                 // An entry that the end lacks was withdrawn, unless a reset or a restore lost it.
                 if last.is_at_end && lists[at].keys().any(|id| !listed.contains_key(id)) {
-                    let earlier = if is_own && tenant.number == Some(last.number) {
+                    let earlier = if is_own
+                        && tenant
+                            .origin
+                            .archived
+                            .is_some_and(|it| it.number == last.number)
+                    {
                         lists[at].clone()
                     } else {
-                        timeline.first_revocations(tenant.uid, last.number).await?
+                        timeline
+                            .first_revocations(tenant.uid(), last.number)
+                            .await?
                     };
                     lists[at]
                         .retain(|id, it| listed.contains_key(id) || earlier.get(id) != Some(it));
@@ -160,6 +141,7 @@ impl Recovery {
         {
             add_all(&mut list, end);
             let left_out = tenant
+                .records
                 .auth
                 .replace_revocations(list.into_values().collect());
             if left_out > 0 {
@@ -169,7 +151,7 @@ impl Recovery {
             tenant.doubts.extend(self.unreadable.iter().map(|id| {
                 format!("the timeline {id} cannot be read, and may have later revocations")
             }));
-            newest.inspect(|auth| tenant.note_users(auth));
+            newest.inspect(|auth| note_users(tenant, auth));
         }
         self.note_parallel_revocations(tenants).await;
         Ok(())
@@ -184,7 +166,7 @@ impl Recovery {
     }
 
     /// A parallel timeline cannot fail a restore.
-    async fn note_parallel_revocations(&self, tenants: &mut [RestoredAccess]) {
+    async fn note_parallel_revocations(&self, tenants: &mut [TenantImage]) {
         for timeline in &self.parallel {
             let id = &timeline.timeline;
             let found = timeline.last_access(tenants, None).await;
@@ -197,9 +179,10 @@ impl Recovery {
                         continue;
                     }
                 };
-                let lacking = all.filter(|it| !tenant.auth.has_revoked(&it.target));
+                let lacking = all.filter(|it| !tenant.records.auth.has_revoked(&it.target));
                 let names = lacking.map(|it| it.target.to_string()).collect();
-                tenant.note(
+                note(
+                    tenant,
                     &format!("It lacks revocations of the parallel timeline {id}"),
                     names,
                 );
@@ -210,10 +193,10 @@ impl Recovery {
     /// For each tenant, the last state since its own that this timeline has.
     async fn last_access(
         &self,
-        tenants: &[RestoredAccess],
+        tenants: &[TenantImage],
         downloaded: Option<&Downloaded>,
     ) -> Result<Vec<Option<LastAccess>>, ArchiveError> {
-        let uids = Vec::from_iter(tenants.iter().map(|it| it.uid));
+        let uids = Vec::from_iter(tenants.iter().map(TenantImage::uid));
         let mut found = Vec::new();
         let mut tenants = tenants.iter();
         for batch in self.batches(&uids, Target::Newest) {
@@ -236,10 +219,12 @@ impl Recovery {
 
     async fn last_access_of(
         &self,
-        tenant: &RestoredAccess,
+        tenant: &TenantImage,
         downloaded: &[&Downloaded],
     ) -> Result<Option<LastAccess>, ArchiveError> {
-        let chains = self.chains_since(&tenant.uid.to_string(), tenant.time_ms);
+        // The time of a file says nothing about its state.
+        let time_ms = tenant.origin.archived.map_or(0, |it| it.records_time_ms);
+        let chains = self.chains_since(&tenant.uid().to_string(), time_ms);
         for (age, chain) in chains.iter().rev().enumerate() {
             let mut other = None;
             if downloaded

@@ -72,7 +72,7 @@ pub struct Manifest {
     /// The time between two objects while the cluster runs, in milliseconds.
     #[prost(uint64, tag = "16")]
     pub interval_ms: u64,
-    /// The number of release 0.2.0's last manifest in this timeline when the leader began, or 0.
+    /// The number of this timeline's last manifest in the old format when the leader began, or 0.
     #[prost(uint64, tag = "17")]
     pub(crate) old_number: u64,
     /// The applied log index at `round_time`.
@@ -135,7 +135,7 @@ pub struct History {
     pub(crate) returned_as: u32,
     /// Only in the changes of a manifest: how many of the earlier chains precede `chains`.
     #[prost(uint32, tag = "7")]
-    kept_chains: u32,
+    pub(crate) kept_chains: u32,
 }
 
 /// A full backup and its increments.
@@ -185,6 +185,9 @@ pub struct Chain {
     /// The seconds since the end of the previous chain whose states are unknown, oldest first.
     #[prost(message, repeated, tag = "15")]
     pub(crate) gaps: Vec<Period>,
+    /// Only in memory: the encoded list of its parts, if it is of an old format.
+    #[prost(bytes = "vec", tag = "16")]
+    pub(crate) old_listing: Vec<u8>,
 }
 
 /// A full backup or an increment, and the state of the tenant that it leads to.

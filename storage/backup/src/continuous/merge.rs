@@ -1,26 +1,30 @@
-//! Turns the files of a chain into one snapshot.
+//! Turns the files of a chain into an image.
 //!
-//! The files have every row since the full backup. The snapshot gets only those that the tenant's
+//! The files have every row since the full backup. The image gets only those that the tenant's
 //! store had: none after the target revision, and none that a compaction had removed. So the rows
-//! are read twice, first to find what the compaction keeps, and then to write them.
+//! are read twice, first to find what the compaction keeps, and then to check those.
 
 use crate::continuous::ArchiveError;
-use crate::continuous::file::Download;
-use crate::continuous::key_share::KeyShares;
+use crate::continuous::file::{Download, NewDownload, PartItem};
+use crate::continuous::key_share::{KeyShare, KeyShares};
 use crate::continuous::manifest::Part;
-use crate::file::{Origin, TemporaryFile};
 use bytes::Bytes;
-use holdfast_state::{CopyPath, Outline, RecordChanges, TenantRecords, Validator};
+use holdfast_state::{
+    CheckedRows, CopyPath, KeptRows, NewestRows, Origin, Outline, RecordChanges, RowCheck,
+    RowSource, RowVisitor, TenantImage, TenantRecords, Validator,
+};
 use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::{Revision, Row, TenantId};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use holdfast_storage::{Row, TenantId};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 /// The TTL of a lease that began and ended between two known states, so that neither has it.
 const UNKNOWN_LEASE_SECONDS: i64 = 60;
 
-/// The memory of a key in [`merge`] besides its name, while the table grows.
-const KEY_BYTES: usize = 160;
+/// The memory of a key in a [`RowCheck`] besides its name.
+const CHECKED_KEY_BYTES: usize = 64;
 
 /// One state of a chain.
 pub(crate) struct MergedState {
@@ -76,7 +80,9 @@ fn scan(
             if !item.is_record() {
                 item.into_row().into_iter().for_each(&mut on_row);
             } else if let Some(value) = item.value {
-                records.insert(item.key, value);
+                // Copies do not keep their block of the file in memory.
+                let [key, value] = [item.key, value].map(|it| Bytes::copy_from_slice(&it));
+                records.insert(key, value);
             } else {
                 records.remove(&item.key);
             }
@@ -86,84 +92,116 @@ fn scan(
     Ok(records.into_iter().collect())
 }
 
-/// Writes the snapshot of a state, without a SHA-256. It gets the keys of the current share,
-/// and needs memory for them. Returns the state records that a snapshot cannot hold.
+/// The rows of one state in the files of a chain.
+struct ChainRows {
+    files: Vec<Download>,
+    revision: i64,
+    kept: KeptRows,
+    share: KeyShare,
+}
+
+impl RowSource for ChainRows {
+    fn read(&self, visit: RowVisitor<'_>) -> io::Result<()> {
+        let is_kept = |row: &Row| {
+            row.revision.main <= self.revision
+                && self.kept.contains(row.revision)
+                && self.share.contains(&row.key)
+        };
+        let mut add = |item: PartItem| item.into_row().filter(is_kept).map_or(Ok(()), &mut *visit);
+        self.files.iter().try_for_each(|file| file.items(&mut add))
+    }
+}
+
+impl ChainRows {
+    /// The same rows in a file of their own.
+    fn copied_to(self, directory: &Path) -> io::Result<ChainRows> {
+        let mut file = NewDownload::create(directory)?;
+        self.read(&mut |row| PartItem::of_row(row).write_to(&mut file.out).map(drop))?;
+        Ok(ChainRows {
+            files: vec![file.finish()?],
+            kept: KeptRows::ALL,
+            ..self
+        })
+    }
+}
+
+/// The image of a state, with the keys of the current share. It reads its rows from `files`, or
+/// from a copy in `copy_directory`, so that the files can be removed.
 pub(crate) fn merge(
     files: &[(Part, Download)],
     (origin, tenant): (Origin, TenantId),
     state: &MergedState,
     shares: &mut KeyShares,
-    out: &mut TemporaryFile,
-) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
-    let (
-        records_part,
-        Outline {
-            revision,
-            compacted,
-            ..
-        },
-    ) = (state.records_part, state.outline);
-    // For each key: the row that the compaction keeps, and its newest lease.
-    let mut keys = HashMap::<Box<[u8]>, (Option<Revision>, i64)>::new();
-    let mut bytes = 0;
+    copy_directory: Option<&Path>,
+) -> Result<TenantImage, ArchiveError> {
+    let Outline {
+        revision,
+        compacted,
+        is_importing,
+        ..
+    } = state.outline;
+    let (mut newest, mut later_key_bytes) = (NewestRows::up_to(compacted), 0);
     let mut index_row = |row: Row| {
-        if row.revision.main > revision || !shares.contains(&row.key) {
+        if row.revision.main > revision || !shares.current().contains(&row.key) {
             return;
         }
-        if row.tombstone && row.revision.main < compacted {
-            bytes -= keys
-                .remove(&row.key[..])
-                .map_or(0, |_| KEY_BYTES + row.key.len());
-            return;
+        newest.add(&row);
+        if row.revision.main > compacted && row.version == 1 {
+            later_key_bytes += CHECKED_KEY_BYTES + row.key.len();
         }
-        let (kept, lease) = keys.entry(row.key[..].into()).or_insert_with(|| {
-            bytes += KEY_BYTES + row.key.len();
-            (None, 0)
-        });
-        *lease = row.lease;
-        if row.revision.main <= compacted {
-            *kept = Some(row.revision);
-        }
-        if shares.halve_above(bytes) {
-            keys.retain(|key, _| shares.contains(key));
-            bytes = keys.keys().map(|key| KEY_BYTES + key.len()).sum();
+        if shares.halve_above(newest.memory_bytes() + later_key_bytes) {
+            newest.retain(|key| shares.current().contains(key));
+            later_key_bytes /= 2;
         }
     };
-    let mut stored = state.with_changes(scan(&files[..=records_part], &mut index_row)?);
-    scan(&files[records_part + 1..], index_row)?;
-    let (mut head, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
-    stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
-    (head.revision, head.compacted) = (revision, (compacted > 0).then_some(compacted));
-    // The archive has no rows of an unfinished import.
-    if state.outline.is_importing {
+    let (earlier, later) = files.split_at(state.records_part + 1);
+    let stored = state.with_changes(scan(earlier, &mut index_row)?);
+    scan(later, index_row)?;
+    let mut rows = ChainRows {
+        files: files.iter().map(|(_, file)| file.clone()).collect(),
+        revision,
+        kept: newest.finish(),
+        share: shares.current().clone(),
+    };
+    if let Some(directory) = copy_directory {
+        rows = rows.copied_to(directory)?;
+    }
+    let (rows, mut check) = (Arc::new(rows) as Arc<dyn RowSource>, RowCheck::default());
+    rows.try_each(|row| check.add(&row).map_err(ArchiveError::from))?;
+    let mut checked = check.finish()?;
+
+    let (mut records, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
+    (records.revision, records.compacted) = (revision, (compacted > 0).then_some(compacted));
+    if is_importing {
         // Only a tenant without leases can begin the import again.
-        head.leases.clear();
+        records.leases.clear();
     }
-    // The keys may have leases that earlier records lack. Those come from the later part, or else
-    // get a default TTL.
     if !state.has_own_records {
-        let mut missing: BTreeSet<i64> = keys.values().map(|(_, lease)| *lease).collect();
-        for id in head.leases.iter().map(|(id, _)| id).chain([&0]) {
-            missing.remove(id);
-        }
-        let later = TenantRecords::decode(&records(files)?, tenant)?.leases;
-        head.leases
-            .extend(later.into_iter().filter(|(id, _)| missing.remove(id)));
-        let unknown = LeaseRecord::nearest(UNKNOWN_LEASE_SECONDS, 0);
-        head.leases
-            .extend(missing.into_iter().map(|id| (id, unknown.clone())));
+        add_later_leases(&mut records, &mut checked, files, tenant)?;
     }
-    let is_kept = |row: &Row| {
-        let found = keys.get(&row.key[..]);
-        found.is_some_and(|(kept, _)| row.revision.main > compacted || *kept == Some(row.revision))
-    };
-    crate::file::write_rows(head, origin, out, |add| {
-        files.iter().try_for_each(|(_, file)| {
-            file.items(|item| match item.into_row() {
-                Some(row) if row.revision.main <= revision && is_kept(&row) => add(row),
-                _ => Ok(()),
-            })
-        })
-    })?;
-    Ok(stored)
+    Ok(TenantImage::new(
+        tenant,
+        (records, &stored),
+        (rows, checked),
+        origin,
+    )?)
+}
+
+/// The keys may have leases that earlier records lack. Those come from the last part, or else get
+/// a default TTL.
+fn add_later_leases(
+    earlier: &mut TenantRecords,
+    rows: &mut CheckedRows,
+    files: &[(Part, Download)],
+    tenant: TenantId,
+) -> Result<(), ArchiveError> {
+    let later = TenantRecords::decode(&records(files)?, tenant)?.leases;
+    let mut later = HashMap::<_, _>::from_iter(later);
+    for id in rows.take_missing_leases(earlier) {
+        let unknown = || LeaseRecord::nearest(UNKNOWN_LEASE_SECONDS, 0);
+        earlier
+            .leases
+            .push((id, later.remove(&id).unwrap_or_else(unknown)));
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! The archive: continuous backups of all tenants in a directory or a bucket
 //! (`docs/operations/backup.md`; `docs/internals/formats.md`, "The archive").
 //!
-//! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into snapshots of any
+//! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into images of any
 //! revision or second, without a server. This module must not know about clients, members or raft.
 //!
 //! # Terms
@@ -37,6 +37,7 @@ mod lineage;
 mod manifest;
 mod merge;
 pub mod metrics;
+mod old_formats;
 mod plan;
 mod recovery;
 mod renewal;
@@ -53,11 +54,10 @@ mod uploader;
 pub use choice::Wanted;
 pub use clock::{time_text, unix_ms};
 pub use error::ArchiveError;
-pub use later_access::RestoredAccess;
 pub use manifest::{Chain, History, Manifest, Part};
-pub use recovery::{Downloaded, Recovered, Recovery, Target};
+pub use old_formats::timeline_id;
+pub use recovery::{Downloaded, Recovery, Target};
 pub use retention::Retention;
 pub use store::Archive;
 pub use timeline_end::LastReadable;
-pub use timelines::OLD_BACKUPS;
 pub use uploader::{BackupHealth, Member, Uploader, UploaderOptions};

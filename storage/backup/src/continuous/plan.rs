@@ -5,6 +5,7 @@ use crate::continuous::fetch::FetchedChain;
 use crate::continuous::file::Download;
 use crate::continuous::merge::MergedState;
 use crate::continuous::{ArchiveError, Chain, Part};
+use bytes::Bytes;
 use holdfast_state::RecordChanges;
 
 /// Which state of a chain is restored.
@@ -33,7 +34,8 @@ impl FoundMark {
         let mut found = FoundMark::default();
         let mut changes = Vec::new();
         part.items(|item| {
-            changes.extend(item.change.map(|it| (it.key, it.value)));
+            let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
+            changes.extend(item.change.map(|it| (copy(it.key), it.value.map(copy))));
             if let Some(mark) = item.mark {
                 found.lacks_records = mark.records() == MarkedRecords::Unknown;
                 if fits(&mark) {

@@ -1,4 +1,4 @@
-//! Makes the snapshot of a tenant at a revision or a time from the archive.
+//! Makes the image of a tenant at a revision or a time from the archive.
 
 use crate::continuous::clock::{Stamp, time_text, unix_ms};
 use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
@@ -6,9 +6,7 @@ use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::plan::{RestorePlan, missing_revision, uncovered};
 use crate::continuous::{Archive, ArchiveError, Chain, Manifest, Part, merge};
-use crate::file::{Backup, Origin};
-use bytes::Bytes;
-use holdfast_state::{CopyPath, Registry, ServingState, TenantUid, Transfers, Validator};
+use holdfast_state::{Archived, CopyPath, Origin, Registry, TenantImage, TenantUid, Validator};
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -27,27 +25,6 @@ pub enum Target {
     Revision(i64),
     /// The state at this second since the epoch.
     Second(u64),
-}
-
-/// The verified snapshot of a tenant, in an encrypted temporary file without a SHA-256.
-pub struct Recovered {
-    /// Reads the file.
-    pub backup: Backup,
-    /// When the tenant had these keys, in milliseconds since the epoch. `None` for a
-    /// [`Target::Revision`] between two backups.
-    pub time_ms: Option<u64>,
-    /// When it had these users, roles and leases.
-    pub records_time_ms: u64,
-    /// Whether it was the target of an unfinished import. The snapshot then has no keys.
-    pub is_importing: bool,
-    /// Whether this is [`Target::Newest`], and damage has kept later changes from the archive.
-    pub is_interrupted: bool,
-    /// The tenant's number in the archive.
-    pub number: TenantId,
-    /// The tenant's serving state according to its own records, without what the registry adds.
-    pub serving: ServingState,
-    /// The state records for which `backup` has no place, with the tenant's number in the archive.
-    pub other_records: Vec<(Bytes, Bytes)>,
 }
 
 /// The backups of one timeline.
@@ -76,6 +53,9 @@ pub struct Recovery {
 
 /// The chains that some tenants need for one target, by their directories.
 pub struct Downloaded {
+    /// Whether images get a copy of their rows. Otherwise each keeps these downloads on the disk,
+    /// with the history that it does not need.
+    pub copies_rows: bool,
     target: Target,
     pub(crate) chains: HashMap<String, FetchedChain>,
 }
@@ -245,12 +225,13 @@ impl Recovery {
         }
         let directories = chains.iter().map(|chain| chain.directory.clone());
         Ok(Downloaded {
+            copies_rows: false,
             target,
             chains: directories.zip(fetched).collect(),
         })
     }
 
-    /// Merges a tenant's parts into a snapshot, and verifies that.
+    /// Merges a tenant's parts into its image, which has the settings of `default`.
     ///
     /// # Errors
     /// [`ArchiveError`], also if only an earlier state could be restored.
@@ -258,12 +239,19 @@ impl Recovery {
         &self,
         tenant: TenantUid,
         downloaded: &Downloaded,
-    ) -> Result<Recovered, ArchiveError> {
+    ) -> Result<TenantImage, ArchiveError> {
         let (plan, target) = (
             self.plan(&tenant.to_string(), downloaded)?,
             downloaded.target,
         );
         let files = plan.files()?;
+        let archived = Archived {
+            number: TenantId(plan.chain.tenant_id),
+            keys_time_ms: plan.time.map(unix_ms),
+            records_time_ms: unix_ms(plan.records_time),
+            is_importing: plan.state.outline.is_importing,
+            is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
+        };
         let origin = Origin {
             cluster_id: self.manifest.cluster_id,
             level: match target {
@@ -273,27 +261,17 @@ impl Recovery {
                 }
                 Target::Newest | Target::Revision(_) => self.manifest.level(),
             },
+            time_ms: archived.keys_time_ms.unwrap_or(archived.records_time_ms),
+            label: None,
+            archived: Some(archived),
         };
-        let ids = (origin, TenantId(plan.chain.tenant_id));
-        let (backup, other_records) = Backup::in_temporary_file(&self.directory, |file| {
-            merge::merge(
-                files,
-                ids,
-                &plan.state,
-                &mut KeyShares::new(usize::MAX),
-                file,
-            )
-        })?;
-        Ok(Recovered {
-            backup,
-            time_ms: plan.time.map(unix_ms),
-            records_time_ms: unix_ms(plan.records_time),
-            is_importing: plan.state.outline.is_importing,
-            number: ids.1,
-            is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
-            serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
-            other_records,
-        })
+        merge::merge(
+            files,
+            (origin, archived.number),
+            &plan.state,
+            &mut KeyShares::new(usize::MAX),
+            downloaded.copies_rows.then_some(&self.directory),
+        )
     }
 
     pub(crate) fn chains_of(&self, uid: &str) -> &[Chain] {

@@ -36,7 +36,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// The first bytes of a message, with the version of the archive's format.
 const MAGIC: &[u8] = b"HFARCH02";
-/// Release 0.2.0 begins some messages with this. They have the same format.
+/// Messages of format level 1 begin with this. They have the same format.
 const OLD_MAGIC: &[u8] = b"HFARCH01";
 
 /// The object store with the backups, and their key.

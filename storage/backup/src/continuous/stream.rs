@@ -250,27 +250,6 @@ impl Archive {
         Ok(found)
     }
 
-    /// The newest manifest of a timeline that can be read.
-    ///
-    /// # Errors
-    /// [`ArchiveError::NotFound`] if it has none. [`ArchiveError::Level`] if it needs a newer
-    /// release.
-    pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
-        Ok(self.readable_manifest(timeline).await?.manifest)
-    }
-
-    /// Like [`Archive::manifest`], and says why a later manifest cannot be read.
-    ///
-    /// # Errors
-    /// As for [`Archive::manifest`].
-    pub async fn manifest_and_damage(
-        &self,
-        timeline: &str,
-    ) -> Result<(Manifest, Option<ArchiveError>), ArchiveError> {
-        let found = self.readable_manifest(timeline).await?;
-        Ok((found.manifest, found.damage))
-    }
-
     pub(crate) async fn readable_manifest(
         &self,
         timeline: &str,

@@ -3,6 +3,7 @@
 
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::{ArchiveError, Recovery, Target};
+use bytes::Bytes;
 use holdfast_state::{TenantRecord, TenantUid, registry_record_tenant};
 use std::collections::HashMap;
 
@@ -42,6 +43,7 @@ impl Recovery {
                     let (key, value) = item.change.map_or(own, |it| (it.key, it.value));
                     let value = value.filter(|_| registry_record_tenant(&key).is_some());
                     // Only marks have a tenant that was created and removed between two parts.
+                    let value = value.map(|value| Bytes::copy_from_slice(&value));
                     if let Some(record) = value.and_then(TenantRecord::from_bytes)
                         && (!is_marked || self.is_removed(record.uid))
                     {

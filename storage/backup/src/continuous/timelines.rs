@@ -1,15 +1,12 @@
 //! Lists the timelines of an archive, and chooses the newest if that is safe.
 
-use crate::continuous::clock::{Period, time_text, unix_ms};
+use crate::continuous::clock::time_text;
 use crate::continuous::lineage::Lineage;
 use crate::continuous::manifest::timeline_name;
+use crate::continuous::old_formats::{Readable, timeline_id};
 use crate::continuous::stream::PREFIX;
 use crate::continuous::{Archive, ArchiveError, Manifest};
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Stands for all timelines of release 0.2.0.
-pub const OLD_BACKUPS: &str = "0.2.0";
 
 /// All timelines of an archive.
 #[derive(Default)]
@@ -19,29 +16,10 @@ pub(crate) struct Timelines {
     /// Why the end of a timeline cannot be read.
     pub(crate) damage: BTreeMap<String, String>,
     unreadable: BTreeMap<String, ArchiveError>,
-    /// The last manifests of release 0.2.0, each with the id of its timeline and its number.
-    old: Vec<(String, u64, OldManifest)>,
-}
-
-/// All that is read of a manifest of release 0.2.0.
-#[derive(Message)]
-struct OldManifest {
-    #[prost(fixed64, tag = "2")]
-    cluster_id: u64,
-    #[prost(uint64, tag = "4")]
-    term: u64,
-    #[prost(message, repeated, tag = "6")]
-    periods: Vec<Period>,
-}
-
-impl OldManifest {
-    fn time_ms(&self) -> u64 {
-        self.periods.last().map_or(0, |last| unix_ms(last.to))
-    }
 }
 
 impl Archive {
-    /// The ids of all timelines.
+    /// The ids of all timelines that this release can continue.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -49,7 +27,7 @@ impl Archive {
         self.timelines_in(PREFIX).await
     }
 
-    /// Whether there are backups of this release, or of release 0.2.0.
+    /// Whether there are backups of any release.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -57,51 +35,40 @@ impl Archive {
         Ok(!self.timelines().await?.is_empty() || !self.timelines_in("").await?.is_empty())
     }
 
-    /// When release 0.2.0 last wrote its backups at this URL, in milliseconds since the epoch. It
-    /// is 0 if none of them can be read, as after their key was retired.
+    /// All timelines by their names, each with its newest intact manifest and with the reason why a
+    /// later one cannot be read.
     ///
     /// # Errors
-    /// [`ArchiveError`].
-    pub async fn old_backups_until(&self) -> Result<Option<u64>, ArchiveError> {
-        let all = self.old_manifests().await?;
-        Ok(all.iter().map(|(.., it)| it.time_ms()).max())
-    }
-
-    /// Whether the key opens backups that release 0.2.0 has made of this cluster.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
-    pub async fn has_old_backups_of(&self, cluster_id: u64) -> Result<bool, ArchiveError> {
-        let all = self.old_manifests().await?;
-        Ok(all.iter().any(|(.., it)| it.cluster_id == cluster_id))
-    }
-
-    /// The numbers and sizes of release 0.2.0's manifests in a timeline, ascending.
-    pub(crate) async fn list_old_manifests(
-        &self,
-        id: &str,
-    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
-        self.list_numbered(&format!("{id}/manifest")).await
-    }
-
-    /// The last manifests of each timeline of release 0.2.0. An unreadable one is empty.
-    async fn old_manifests(&self) -> Result<Vec<(String, u64, OldManifest)>, ArchiveError> {
-        let mut all = Vec::new();
-        for id in self.timelines_in("").await? {
-            let listed = self.list_old_manifests(&id).await?;
-            for (number, bytes) in listed.into_iter().rev().take(3) {
-                let name = format!("{id}/manifest/{number:012}");
-                let manifest = match self.read_message(&name, bytes).await {
-                    Err(ArchiveError::Object { .. }) => OldManifest::default(),
-                    manifest => manifest?,
-                };
-                all.push((id.clone(), number, manifest));
-            }
+    /// The store or the key service fails. An outage must not look like damage.
+    pub async fn manifests(&self) -> Result<BTreeMap<String, Readable>, ArchiveError> {
+        let mut all = BTreeMap::new();
+        for id in self.timelines().await? {
+            match self.readable_manifest(&id).await {
+                Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
+                found => all.insert(id, found.map(|it| (it.manifest, it.damage))),
+            };
         }
+        self.add_old_timelines(&mut all).await?;
         Ok(all)
     }
 
-    async fn timelines_in(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
+    /// The newest manifest of a timeline that can be read.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NotFound`] if it has none. [`ArchiveError::Level`] if it needs a newer
+    /// release.
+    pub async fn manifest(&self, name: &str) -> Result<Manifest, ArchiveError> {
+        match self.readable_manifest(name).await {
+            Err(ArchiveError::NotFound(_))
+                if self.last_old_number(timeline_id(name)).await? > 0 =>
+            {
+                Ok(self.old_manifest(name).await?.0)
+            }
+            found => Ok(found?.manifest),
+        }
+    }
+
+    pub(crate) async fn timelines_in(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
         let mut names = self.list(directory).await?.directories;
         names.retain(|name| {
             u128::from_str_radix(name, 16).is_ok_and(|id| timeline_name(id) == *name)
@@ -110,8 +77,7 @@ impl Archive {
     }
 
     /// The timeline that was written last, and those that may be newer because they cannot be read.
-    /// [`OLD_BACKUPS`] is among them if those are newer. A restore of any other timeline goes back
-    /// to an earlier state.
+    /// A restore of any other timeline goes back to an earlier state.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -140,21 +106,18 @@ impl Archive {
 }
 
 impl Timelines {
-    /// Fails if the store or the key service does, because an outage must not change the choice.
     pub(crate) async fn read(archive: &Archive) -> Result<Timelines, ArchiveError> {
         let mut all = Timelines::default();
-        for id in archive.timelines().await? {
-            match archive.readable_manifest(&id).await {
-                Err(error @ (ArchiveError::Store(_) | ArchiveError::Key(_))) => return Err(error),
+        for (id, found) in archive.manifests().await? {
+            match found {
                 Err(error) => drop(all.unreadable.insert(id, error)),
-                Ok(found) => {
-                    let damage = found.damage.map(|error| (id.clone(), error.to_string()));
-                    all.damage.extend(damage);
-                    all.lineage.0.insert(id, found.manifest);
+                Ok((manifest, damage)) => {
+                    all.damage
+                        .extend(damage.map(|error| (id.clone(), error.to_string())));
+                    all.lineage.0.insert(id, manifest);
                 }
             }
         }
-        all.old = archive.old_manifests().await?;
         Ok(all)
     }
 
@@ -175,35 +138,18 @@ impl Timelines {
         error.filter(|_| self.lineage.0.is_empty())
     }
 
-    /// The end and the id of the readable timeline that was written last.
-    fn last_end(&self) -> Option<(u64, &String)> {
-        let all = self.lineage.0.iter();
-        all.map(|(id, it)| (it.end_ms(), id)).max()
-    }
-
+    /// The readable timeline that was written last. One that another continues is earlier, whatever
+    /// the clocks have said.
     fn last_written(&self) -> Option<&String> {
-        self.last_end().map(|(_, id)| id)
-    }
-
-    /// The end of release 0.2.0's backups, if they may be the newest.
-    ///
-    /// In a timeline that both releases have written, a manifest is older if the last leader saw it
-    /// when it began. Otherwise term and time must both say so: a clock may have been wrong, and
-    /// terms repeat after disks were reverted. An unreadable manifest has neither.
-    fn newer_old_backups(&self) -> Option<u64> {
-        let is_newer = |(id, number, old): &&(String, u64, OldManifest)| {
-            let precedes = |own: &Manifest| {
-                *number <= own.old_number
-                    || ((1..own.term).contains(&old.term) && old.time_ms() <= unix_ms(own.time()))
-            };
-            match (self.lineage.0.get(id), self.last_end()) {
-                (Some(own), _) if precedes(own) => false,
-                (_, Some((end, last_id))) => last_id == id || end < old.time_ms(),
-                (_, None) => self.unreadable.is_empty(),
-            }
+        let all = &self.lineage.0;
+        let is_continued = |id| {
+            all.keys()
+                .any(|it| self.lineage.parent_of(it) == Some((id, false)))
         };
-        let newer = self.old.iter().filter(is_newer);
-        newer.map(|(.., old)| old.time_ms()).max()
+        let last = all
+            .iter()
+            .max_by_key(|(id, it)| (!is_continued(id), it.end_ms()));
+        last.map(|(id, _)| id)
     }
 
     /// The timelines that are neither `head` nor its ancestors.
@@ -215,19 +161,20 @@ impl Timelines {
                 lineage.extend(manifest.ancestors.iter().chain([&manifest.parent]));
             }
         }
+        others.retain(|id| head.is_none_or(|head| !self.is_outlived(id, head)));
         others
+    }
+
+    fn is_outlived(&self, id: &str, by: &str) -> bool {
+        let both = self.lineage.0.get(id).zip(self.lineage.0.get(by));
+        both.is_some_and(|(own, other)| own.is_outlived_by(other))
     }
 
     /// See [`Archive::newest_timelines`].
     pub(crate) fn newest(&self) -> Vec<String> {
         let unrelated = self.unrelated_to(self.last_written()).into_iter();
         let unreadable = unrelated.filter(|id| self.unreadable.contains_key(*id));
-        let old = self.newer_old_backups().map(|_| OLD_BACKUPS.to_owned());
-        unreadable
-            .chain(self.last_written())
-            .cloned()
-            .chain(old)
-            .collect()
+        unreadable.chain(self.last_written()).cloned().collect()
     }
 
     /// Whether no cluster has taken over from that of a timeline. A rehearsal has not, because it
@@ -241,7 +188,6 @@ impl Timelines {
         let mut others = self.unrelated_to(Some(id)).into_iter();
         others.all(|other| began_earlier(other) && !is_continued(other))
             && !self.has_parallel_ancestor(id)
-            && self.newer_old_backups().is_none()
     }
 
     /// The timelines that have objects, cannot be read, and are not known to precede this one.
@@ -254,22 +200,14 @@ impl Timelines {
 
     fn has_parallel_ancestor(&self, id: &str) -> bool {
         let forks = self.lineage.forks(id);
-        forks.iter().any(|(.., is_parallel)| *is_parallel)
+        forks
+            .iter()
+            .any(|(child, _, is_parallel)| *is_parallel && !self.is_outlived(child, id))
     }
 
     /// The timeline that is named. Without a name, the newest one, which must continue all others.
     pub(crate) fn choose(&mut self, named: Option<&str>) -> Result<String, ArchiveError> {
         let count = self.ids().count();
-        if let Some(until) = self
-            .newer_old_backups()
-            .filter(|_| named.is_none() || count == 0)
-        {
-            let until = (until > 0).then(|| format!(", until {}", time_text(until)));
-            return Err(ArchiveError::NotFound(format!(
-                "the newest backups at --backup-url are those of Holdfast 0.2.0{}. Only that release reads them: restore with its holdfastctl, or name one of this release's timelines as --timeline",
-                until.unwrap_or_default()
-            )));
-        }
         let continues_all = |id: &&String| {
             self.unrelated_to(Some(id)).is_empty() && !self.has_parallel_ancestor(id)
         };

@@ -345,11 +345,10 @@ pub struct Cipher {
 }
 
 impl Cipher {
-    fn nonce(&mut self, is_last: bool) -> Nonce {
+    fn nonce(number: u64, is_last: bool) -> Nonce {
         let mut nonce = [0; 12];
-        nonce[3..11].copy_from_slice(&self.chunks.to_be_bytes());
+        nonce[3..11].copy_from_slice(&number.to_be_bytes());
         nonce[11] = is_last.into();
-        self.chunks += 1;
         Nonce::assume_unique_for_key(nonce)
     }
 
@@ -358,7 +357,8 @@ impl Cipher {
     /// # Errors
     /// The cryptographic library failed.
     pub fn encrypt(&mut self, chunk: &mut Vec<u8>, is_last: bool) -> io::Result<()> {
-        let nonce = self.nonce(is_last);
+        let nonce = Cipher::nonce(self.chunks, is_last);
+        self.chunks += 1;
         (self
             .key
             .seal_in_place_append_tag(nonce, Aad::empty(), chunk))
@@ -367,7 +367,18 @@ impl Cipher {
 
     /// `None` if the chunk is not authentic.
     pub fn decrypt<'a>(&mut self, chunk: &'a mut [u8], is_last: bool) -> Option<&'a [u8]> {
-        let nonce = self.nonce(is_last);
+        self.chunks += 1;
+        self.decrypt_at(self.chunks - 1, chunk, is_last)
+    }
+
+    /// Like [`Cipher::decrypt`], for the chunk that follows `number` others.
+    pub(crate) fn decrypt_at<'a>(
+        &self,
+        number: u64,
+        chunk: &'a mut [u8],
+        is_last: bool,
+    ) -> Option<&'a [u8]> {
+        let nonce = Cipher::nonce(number, is_last);
         Some(self.key.open_in_place(nonce, Aad::empty(), chunk).ok()?)
     }
 }

@@ -3,6 +3,7 @@
 use crate::file::bolt::{BoltError, Element};
 use crate::file::encryption::KeyError;
 use crate::file::wal::WalError;
+use holdfast_state::InvalidContents;
 use std::fmt::Display;
 use std::io;
 
@@ -34,9 +35,6 @@ pub enum BackupError {
     /// The other tenants of the platform cannot be read.
     #[error(transparent)]
     Platform(#[from] PlatformError),
-    /// The tenants that were asked for are missing, or need a key.
-    #[error("{0}")]
-    Selection(String),
     /// The checksum is wrong.
     #[error("the file is damaged: the SHA-256 checksum at its end does not match")]
     OtherHash,
@@ -56,6 +54,12 @@ pub enum BackupError {
         "{0}. Start etcd on a copy of the directory, with its other members if it has any, and take a snapshot with `etcdctl snapshot save`"
     )]
     Wal(#[from] WalError),
+}
+
+impl From<InvalidContents> for BackupError {
+    fn from(error: InvalidContents) -> BackupError {
+        BackupError::Contents(error.to_string())
+    }
 }
 
 impl BackupError {

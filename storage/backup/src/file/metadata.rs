@@ -3,9 +3,9 @@
 use crate::file::bolt::{Database, Element};
 use crate::file::buckets::{self, ALARM, HOLDFAST, LEASE, LEASE_OWNERS, META, parse_revision_key};
 use crate::file::elements::{SmallBucket, decode, number, small_bucket};
-use crate::file::{BackupError, Origin, TenantLabel, users};
+use crate::file::{BackupError, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
-use holdfast_state::{ALARMS_MAX, Alarm, AlarmKind, TenantRecords};
+use holdfast_state::{ALARMS_MAX, Alarm, AlarmKind, Origin, TenantLabel, TenantRecords};
 use holdfast_storage::lease::{LeaseRecord, Owner};
 use holdfast_storage::level::{LevelError, newest_level};
 
@@ -18,7 +18,6 @@ pub(crate) struct DatabaseMetadata {
     /// Whether Holdfast wrote the file, and no etcd has changed it since.
     pub(crate) is_from_holdfast: bool,
     pub(crate) origin: Origin,
-    pub(crate) tenant: Option<TenantLabel>,
     /// The last entry of the log that the file contains.
     pub(crate) index: u64,
     pub(crate) version: String,
@@ -80,8 +79,9 @@ impl DatabaseMetadata {
             origin: Origin {
                 cluster_id: holdfast_number(buckets::CLUSTER_ID)?,
                 level,
+                label: label(&holdfast_bucket).filter(|_| is_from_holdfast),
+                ..Origin::default()
             },
-            tenant: label(&holdfast_bucket).filter(|_| is_from_holdfast),
             index: consistent_index.unwrap_or(0),
             version: version.unwrap_or_default(),
             members,

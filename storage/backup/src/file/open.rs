@@ -1,16 +1,16 @@
 //! Opens, verifies and reads a snapshot file that Holdfast or etcd wrote.
 
 use crate::file::bolt::{Database, ReadAt};
-use crate::file::rows::{RowReader, kept_rows};
-use crate::file::{
-    BackupError, ClosedFile, Contents, Format, Progress, TemporaryFile, buckets, etcd_directory,
-};
-use holdfast_storage::{Row, crc32c};
+use crate::file::metadata::DatabaseMetadata;
+use crate::file::rows::{FileRows, RowReader, kept_rows};
+use crate::file::{BackupError, Progress, buckets, etcd_directory};
+use holdfast_state::{RowCheck, TenantImage};
+use holdfast_storage::{TenantId, crc32c};
 use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use tempfile::NamedTempFile;
+use std::sync::Arc;
 
 /// A file ends with a checksum if `length % SECTOR_BYTES == HASH_BYTES`, because the database
 /// itself consists of whole sectors.
@@ -30,30 +30,56 @@ pub enum HashCheck {
     Skipped,
 }
 
-/// A backup whose whole contents were verified.
-pub struct Backup {
-    pub(crate) source: Box<dyn ReadAt>,
-    /// What the verification found.
-    pub contents: Contents,
+/// Who wrote a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Holdfast, as an etcd database.
+    Holdfast,
+    /// etcd.
+    Etcd,
 }
 
-impl Backup {
+/// A verified file. The fields from `hash` to `version` are those of `etcdutl snapshot status`.
+pub struct SnapshotFile {
+    /// Its tenant; of the platform's file, `default`.
+    pub image: TenantImage,
+    /// Who wrote it.
+    pub format: Format,
+    /// CRC-32C of all buckets.
+    pub hash: u32,
+    /// The revision of the last row. A compaction can leave it below the store's revision.
+    pub last_revision: i64,
+    /// The size of the database.
+    pub bytes: u64,
+    /// etcd's storage version; empty before 3.6.
+    pub version: String,
+    pub(crate) source: Arc<dyn ReadAt>,
+    /// The last entry of etcd's log that it contains, and the number of etcd's members.
+    index: u64,
+    members: usize,
+}
+
+impl SnapshotFile {
     /// Verifies a snapshot, or the data directory of an etcd that is not running.
     ///
     /// # Errors
     /// [`BackupError`].
-    pub fn open(path: &Path, check: HashCheck, progress: &Progress) -> Result<Backup, BackupError> {
+    pub fn open(
+        path: &Path,
+        check: HashCheck,
+        progress: &Progress,
+    ) -> Result<SnapshotFile, BackupError> {
         if !path.is_dir() {
             let file = etcd_directory::open_locked(path)?;
-            return Backup::verify(Box::new(file), check, progress);
+            return SnapshotFile::verify(Box::new(file), check, progress);
         }
         let file = etcd_directory::open_database(path)?;
-        let mut backup = Backup::verify(Box::new(file), HashCheck::Skipped, progress)?;
-        etcd_directory::check_wal(path, backup.contents.index)?;
-        if backup.contents.members > 1 {
-            backup.contents.notes.push(format!(
+        let mut backup = SnapshotFile::verify(Box::new(file), HashCheck::Skipped, progress)?;
+        etcd_directory::check_wal(path, backup.index)?;
+        if backup.members > 1 {
+            backup.image.notes.push(format!(
                 "This is one of {} members. If it was behind the others, their newest writes are missing. Restore all new members from this same directory.",
-                backup.contents.members
+                backup.members
             ));
         }
         Ok(backup)
@@ -67,7 +93,8 @@ impl Backup {
         source: Box<dyn ReadAt>,
         check: HashCheck,
         progress: &Progress,
-    ) -> Result<Backup, BackupError> {
+    ) -> Result<SnapshotFile, BackupError> {
+        let source: Arc<dyn ReadAt> = source.into();
         let length = source.length()?;
         progress.begin(length);
         let has_hash = length % SECTOR_BYTES == HASH_BYTES;
@@ -76,7 +103,7 @@ impl Backup {
             let check = || check_hash(&*source, length);
             let hash = is_hashed.then(|| std::thread::Builder::new().spawn_scoped(scope, check));
             let hash = hash.transpose()?;
-            let contents = Contents::of_database(&*source, progress);
+            let contents = SnapshotFile::read(&source, progress);
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
             Ok::<_, BackupError>((contents, hash))
         })?;
@@ -86,75 +113,70 @@ impl Backup {
         if hash.transpose()?.is_none() && check == HashCheck::Required {
             return Err(BackupError::NoHash);
         }
-        Ok(Backup { source, contents })
+        Ok(contents)
     }
 
-    /// Verifies the snapshot that `write` writes, without a SHA-256, to an encrypted file in
-    /// `directory`. The file is removed with the result.
-    ///
-    /// # Errors
-    /// The errors of `write`, and [`BackupError`].
-    pub fn in_temporary_file<T, E: From<BackupError>>(
-        directory: &Path,
-        write: impl FnOnce(&mut TemporaryFile) -> Result<T, E>,
-    ) -> Result<(Backup, T), E> {
-        let named = NamedTempFile::new_in(directory).map_err(BackupError::Io)?;
-        let (file, path) = named.into_parts();
-        let mut file = TemporaryFile::new(file).map_err(BackupError::Io)?;
-        let written = write(&mut file)?;
-        let file = file.close(|file| ClosedFile::new(file, path));
-        let source = Box::new(file.map_err(BackupError::Io)?);
-        let backup = Backup::verify(source, HashCheck::Skipped, &Progress::default())?;
-        Ok((backup, written))
-    }
+    /// Reads and verifies the whole database.
+    fn read(source: &Arc<dyn ReadAt>, progress: &Progress) -> Result<SnapshotFile, BackupError> {
+        let database = Database::open(&**source)?;
+        let mut metadata = DatabaseMetadata::read(&database)?;
+        let unfinished_compaction = metadata
+            .records
+            .compacted
+            .filter(|_| metadata.is_compacting);
+        let kept = kept_rows(&database, unfinished_compaction)?;
 
-    /// From now on, rows that the last compaction had yet to remove are not read.
-    ///
-    /// # Errors
-    /// [`BackupError`] if the file has changed.
-    pub fn leave_out_compacted_rows(&mut self) -> Result<(), BackupError> {
-        let contents = &mut self.contents;
-        // etcd records whether its compaction was finished.
-        if contents.format == Format::Holdfast {
-            let database = Database::open(&*self.source)?;
-            contents.kept_rows = kept_rows(&database, contents.records.compacted)?;
+        // A further pass reads each bucket exactly once, which finds pages that two of them share.
+        let all = Database::open(&**source)?;
+        let mut rows = RowReader::new(&database, metadata.is_from_holdfast, &kept);
+        let (mut check, mut hash, mut hash_around_rows) = (RowCheck::default(), 0, (0, 0));
+        for name in all.buckets().keys() {
+            hash = crc32c(hash, name);
+            let before = hash;
+            for element in all.cursor(name) {
+                let element = element?;
+                hash = crc32c(crc32c(hash, &element.key), &element.value);
+                progress.add(element.key.len() + element.value.len());
+                if name == buckets::KEY
+                    && let Some(row) = rows.read(&element)?
+                {
+                    let invalid = |error| BackupError::record(buckets::KEY, &element, error);
+                    check.add(&row).map_err(invalid)?;
+                }
+            }
+            if name == buckets::KEY {
+                hash_around_rows = (before, hash);
+            }
         }
-        Ok(())
-    }
-
-    /// The logical size of the rows up to the compacted revision that
-    /// [`Backup::leave_out_compacted_rows`] has kept, in bytes.
-    pub fn kept_row_bytes(&self) -> u64 {
-        self.contents
-            .kept_rows
-            .as_ref()
-            .map_or(0, |(_, sizes)| sizes.values().sum())
-    }
-
-    /// Reads the rows again, in the order of their revisions.
-    ///
-    /// # Errors
-    /// The errors of `each`, and [`BackupError`] if the file has changed.
-    pub fn read_rows<E: From<BackupError>>(
-        &self,
-        progress: &Progress,
-        mut each: impl FnMut(Row) -> Result<(), E>,
-    ) -> Result<(), E> {
-        progress.begin(self.contents.bytes);
-        let database = Database::open(&*self.source).map_err(BackupError::from)?;
-        let is_from_holdfast = self.contents.format == Format::Holdfast;
-        let mut rows = RowReader::new(&database, is_from_holdfast, &self.contents.kept_rows);
-        let (mut hash, expected) = self.contents.hash_around_rows;
-        for element in database.cursor(buckets::KEY) {
-            let element = element.map_err(BackupError::from)?;
-            hash = crc32c(crc32c(hash, &element.key), &element.value);
-            progress.add(element.key.len() + element.value.len());
-            rows.read(&element)?.map_or(Ok(()), &mut each)?;
-        }
-        match hash == expected {
-            true => Ok(()),
-            false => Err(BackupError::Contents("the file has changed".to_owned()).into()),
-        }
+        let last_revision = rows.last_revision();
+        metadata.records.revision = metadata.records.revision.max(last_revision);
+        let rows = FileRows {
+            source: source.clone(),
+            is_from_holdfast: metadata.is_from_holdfast,
+            kept,
+            hash_around_rows,
+        };
+        let mut image = TenantImage::new(
+            TenantId::DEFAULT,
+            (metadata.records, &[]),
+            (Arc::new(rows), check.finish()?),
+            metadata.origin,
+        )?;
+        image.notes.splice(..0, metadata.notes);
+        Ok(SnapshotFile {
+            image,
+            format: match metadata.is_from_holdfast {
+                true => Format::Holdfast,
+                false => Format::Etcd,
+            },
+            hash,
+            last_revision,
+            bytes: database.bytes(),
+            version: metadata.version,
+            source: source.clone(),
+            index: metadata.index,
+            members: metadata.members,
+        })
     }
 }
 

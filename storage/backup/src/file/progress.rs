@@ -1,5 +1,6 @@
 //! How far a backup has been read, and a progress bar.
 
+use holdfast_state::{ROW_OVERHEAD_BYTES, TenantImage};
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -26,6 +27,16 @@ impl Progress {
         self.file_bytes.store(file_bytes, Relaxed);
     }
 
+    /// Adds an image to the current pass, and counts its rows whenever they are read.
+    fn follow(self: &Arc<Self>, image: &mut TenantImage) {
+        self.file_bytes.fetch_add(image.counts.bytes, Relaxed);
+        let progress = self.clone();
+        image.map_rows(move |row| {
+            progress.add(ROW_OVERHEAD_BYTES as usize + row.key.len() + row.value.len());
+            Some(row)
+        });
+    }
+
     /// The bytes of keys and values that the current pass has read, and an upper bound for them.
     pub fn get(&self) -> (u64, u64) {
         (self.read_bytes.load(Relaxed), self.file_bytes.load(Relaxed))
@@ -48,6 +59,13 @@ impl ProgressBar {
         let (working, ended) = mpsc::channel();
         let thread = std::thread::Builder::new().spawn(move || draw(label, &progress, &ended));
         ProgressBar(thread.ok().map(|thread| (working, thread)))
+    }
+
+    /// Shows how many rows of these images have been read.
+    pub fn of_images(label: &'static str, images: &mut [TenantImage]) -> ProgressBar {
+        let progress = Arc::new(Progress::default());
+        images.iter_mut().for_each(|image| progress.follow(image));
+        ProgressBar::show(label, progress)
     }
 }
 

@@ -1,17 +1,43 @@
 //! Reads the bucket `key` of an etcd database as rows.
 
-use crate::file::bolt::{Cursor, Database, Element};
+use crate::file::BackupError;
+use crate::file::bolt::{Cursor, Database, Element, ReadAt};
 use crate::file::buckets::{KEY, WRITERS, parse_revision_key};
 use crate::file::elements::decode;
-use crate::file::{BackupError, ROW_OVERHEAD_BYTES};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_state::{KeptRows, NewestRows, RowSource, RowVisitor};
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
-use holdfast_storage::{Revision, Row};
-use std::collections::HashMap;
+use holdfast_storage::{Revision, Row, crc32c};
+use std::io;
 use std::iter::Peekable;
+use std::sync::Arc;
 
-/// For an unfinished compaction: its revision, and the older rows that it keeps, with their sizes.
-pub(crate) type KeptRows = Option<(i64, HashMap<Revision, u64>)>;
+/// The rows of a verified file.
+pub(crate) struct FileRows {
+    pub(crate) source: Arc<dyn ReadAt>,
+    pub(crate) is_from_holdfast: bool,
+    pub(crate) kept: KeptRows,
+    /// The file's CRC before and after the rows, by which a further read finds changes.
+    pub(crate) hash_around_rows: (u32, u32),
+}
+
+impl RowSource for FileRows {
+    fn read(&self, visit: RowVisitor<'_>) -> io::Result<()> {
+        let database = Database::open(&*self.source).map_err(io::Error::other)?;
+        let mut rows = RowReader::new(&database, self.is_from_holdfast, &self.kept);
+        let (mut hash, expected) = self.hash_around_rows;
+        for element in database.cursor(KEY) {
+            let element = element.map_err(io::Error::other)?;
+            hash = crc32c(crc32c(hash, &element.key), &element.value);
+            let row = rows.read(&element).map_err(io::Error::other)?;
+            row.map_or(Ok(()), &mut *visit)?;
+        }
+        match hash == expected {
+            true => Ok(()),
+            false => Err(io::Error::other("the file has changed")),
+        }
+    }
+}
 
 /// Turns the elements of the bucket into rows, in their order.
 pub(crate) struct RowReader<'a> {
@@ -57,10 +83,8 @@ impl<'a> RowReader<'a> {
                 .map_err(|_| BackupError::record(WRITERS, &next, "a value is not 8 bytes"))?;
         }
         let (revision, row) = parse(element, self.writer)?;
-        let is_garbage = (self.kept.as_ref())
-            .is_some_and(|(mark, kept)| revision.main <= *mark && !kept.contains_key(&revision));
         self.last_revision = revision.main;
-        Ok(row.filter(|_| !is_garbage))
+        Ok(row.filter(|_| self.kept.contains(revision)))
     }
 }
 
@@ -98,28 +122,21 @@ fn parse(element: &Element, writer: u64) -> Result<(Revision, Option<Row>), Back
     Ok((revision, Some(row)))
 }
 
-/// Finds out what a compaction at `mark` keeps: the newest row of each key up to its
-/// revision, but no deletion before it. The other rows up to there may have gaps.
+/// Finds out what a compaction at `mark` keeps.
 pub(crate) fn kept_rows(
     database: &Database<'_>,
     mark: Option<i64>,
 ) -> Result<KeptRows, BackupError> {
     let Some(mark) = mark else {
-        return Ok(None);
+        return Ok(KeptRows::ALL);
     };
-    let mut newest = HashMap::new();
+    let mut newest = NewestRows::up_to(mark);
     for element in database.cursor(KEY) {
         match parse(&element?, 0)? {
             (revision, _) if revision.main > mark => break,
-            (revision, Some(row)) if row.tombstone && revision.main < mark => {
-                newest.remove(&row.key[..])
-            }
-            (revision, Some(row)) => {
-                let bytes = (row.key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
-                newest.insert(row.key.to_vec(), (revision, bytes))
-            }
-            (_, None) => None,
-        };
+            (_, Some(row)) => newest.add(&row),
+            (_, None) => {}
+        }
     }
-    Ok(Some((mark, newest.into_values().collect())))
+    Ok(newest.finish())
 }

@@ -1,7 +1,7 @@
 //! What `snapshot status` shows.
 
 use crate::file::error::BackupError;
-use crate::file::open::{Backup, HashCheck};
+use crate::file::open::{HashCheck, SnapshotFile};
 use crate::file::progress::with_progress;
 use std::path::Path;
 
@@ -33,15 +33,14 @@ impl SnapshotSummary {
     /// The file cannot be read, or is damaged.
     pub fn read(path: &Path) -> Result<Self, BackupError> {
         let backup = with_progress("verifying", |progress| {
-            Backup::open(path, HashCheck::IfPresent, progress)
+            SnapshotFile::open(path, HashCheck::IfPresent, progress)
         })?;
-        let contents = &backup.contents;
         let mut summary = Self {
-            hash: contents.hash,
-            revision: contents.last_revision,
-            keys: contents.keys,
-            bytes: contents.bytes,
-            version: contents.version.clone(),
+            hash: backup.hash,
+            revision: backup.last_revision,
+            keys: backup.image.counts.keys,
+            bytes: backup.bytes,
+            version: backup.version.clone(),
             ..Self::default()
         };
         if let Some(platform) = backup.platform()? {

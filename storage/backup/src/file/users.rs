@@ -51,7 +51,7 @@ pub(crate) fn write<W: Write + Seek>(file: &mut FileWriter<W>, auth: &AuthState)
     file.add_all(buckets::HOLDFAST_AUTH, auth.records())
 }
 
-pub(crate) fn to_message(permission: &Permission) -> authpb::Permission {
+fn to_message(permission: &Permission) -> authpb::Permission {
     let (key, range_end) = permission.keys.to_pair();
     let kind = match permission.kind {
         PermissionKind::Read => Type::Read,

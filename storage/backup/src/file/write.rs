@@ -7,45 +7,16 @@ use crate::file::{platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_runtime::threads::CpuYielder;
-use holdfast_state::{
-    AlarmKind, RestoreError, Rollback, StoredTenant, TenantRecords, TenantUid, Timeline,
-    stored_level,
-};
+use holdfast_state::{AlarmKind, RestoreError, ServingState, TenantImage, TenantRecords};
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::level::first_release;
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::io::{self, Seek, Write};
+use std::sync::Arc;
 
 /// etcd 3.6 refuses a newer version, later ones upgrade it, and earlier ones ignore it.
 const STORAGE_VERSION: &str = "3.6.0";
-
-/// The cluster whose state a backup has.
-#[derive(Clone, Copy, Debug)]
-pub struct Origin {
-    /// Its id; 0 if the file does not say.
-    pub cluster_id: u64,
-    /// Its format level, which a restored cluster keeps. A file of etcd gets the newest.
-    pub level: u32,
-}
-
-/// The tenant whose state a file has.
-#[derive(Clone, Debug)]
-pub struct TenantLabel {
-    /// Its UID.
-    pub uid: TenantUid,
-    /// Its name when the file was written.
-    pub name: String,
-    /// Whether its cluster had a continuous backup.
-    pub is_archived: bool,
-}
-
-impl TenantLabel {
-    /// Whether this is its name or its UID.
-    pub fn is_named(&self, name: &str) -> bool {
-        name == self.name || name == self.uid.to_string()
-    }
-}
 
 /// Why a backup was not written.
 #[derive(Debug, thiserror::Error)]
@@ -92,62 +63,28 @@ pub(crate) fn write_excluding(
     if view.is_quarantined(tenant) {
         return Err(ExportError::Quarantined(tenant));
     }
-    if Rollback::running_in(view, tenant)?.is_some() {
+    let view = Arc::new(view.clone());
+    let image = TenantImage::of_store(&view, tenant, cluster_id)?;
+    if image.serving() == ServingState::RollingBack {
         return Err(io::Error::other("the tenant is being rolled back").into());
     }
     let mut file = FileWriter::new(out);
     if tenant == TenantId::DEFAULT {
-        platform::write(&mut file, view, cluster_id, keys, excluded)?;
+        platform::write(&mut file, &view, &image, keys, excluded)?;
     }
-    let records = TenantRecords::read(view, tenant)?;
-    let level = stored_level(view)?;
-    let is_archived = Timeline::read(view)?.id != 0;
-    let label = StoredTenant::record(view, tenant)?.map(|record| TenantLabel {
-        uid: record.uid,
-        name: record.name,
-        is_archived,
-    });
-    write_database(
-        records,
-        (Origin { cluster_id, level }, label),
-        file,
-        |add| (view.scan(tenant, Revision::first(0), i64::MAX)).try_for_each(|row| Ok(add(row?)?)),
-    )
+    Ok(write_database(&image, file)?)
 }
 
-/// Like [`write`], for a tenant that is in no store.
+/// Like [`write`], for a single tenant from any source.
 ///
 /// # Errors
-/// The errors of `out` and `rows`.
-pub fn write_rows(
-    records: TenantRecords,
-    origin: Origin,
-    out: impl Write + Seek,
-    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
-) -> io::Result<u64> {
-    write_database(records, (origin, None), FileWriter::new(out), rows)
+/// Those of `out`, and of the image's source.
+pub fn write_image(image: &TenantImage, out: impl Write + Seek) -> io::Result<u64> {
+    write_database(image, FileWriter::new(out))
 }
 
-/// Like [`write_rows`], for a file that a user keeps, and that therefore names its tenant.
-///
-/// # Errors
-/// The errors of `out` and `rows`.
-pub fn write_labelled_rows(
-    records: TenantRecords,
-    source: (Origin, Option<TenantLabel>),
-    out: impl Write + Seek,
-    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
-) -> io::Result<u64> {
-    write_database(records, source, FileWriter::new(out), rows)
-}
-
-/// `rows` passes all rows to its argument, in the order of their revisions.
-pub(crate) fn write_database<E: From<io::Error>>(
-    records: TenantRecords,
-    (origin, label): (Origin, Option<TenantLabel>),
-    mut file: FileWriter<impl Write + Seek>,
-    rows: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> Result<(), E>,
-) -> Result<u64, E> {
+fn write_database(image: &TenantImage, mut file: FileWriter<impl Write + Seek>) -> io::Result<u64> {
+    let (records, origin) = (&image.records, &image.origin);
     let own = [
         (buckets::FORMAT, origin.level.into()),
         (buckets::CLUSTER_ID, origin.cluster_id),
@@ -156,9 +93,9 @@ pub(crate) fn write_database<E: From<io::Error>>(
     ];
     let mut own = Vec::from(own.map(|(key, n)| (key, n.to_be_bytes().to_vec())));
     own.push((buckets::RELEASE, first_release(origin.level).into()));
-    if let Some(label) = label {
+    if let Some(label) = &origin.label {
         own.push((buckets::TENANT_UID, label.uid.to_string().into()));
-        own.push((buckets::TENANT_NAME, label.name.into()));
+        own.push((buckets::TENANT_NAME, label.name.clone().into()));
         own.extend(label.is_archived.then(|| (buckets::ARCHIVED, vec![1])));
     }
     file.add_all(buckets::HOLDFAST, own)?;
@@ -166,7 +103,7 @@ pub(crate) fn write_database<E: From<io::Error>>(
     let compacted = records.compacted.unwrap_or(1).max(1);
     write_records(&mut file, records)?;
     let mut writer = RowWriter::default();
-    rows(&mut |row| writer.add(&mut file, row))?;
+    image.rows().read(&mut |row| writer.add(&mut file, row))?;
     // etcd derives its revision from the last row and the compaction; see `RowWriter::finish`.
     let is_implied = revision == writer.last_revision.max(compacted);
     writer.finish(&mut file, (!is_implied).then_some(revision))?;
@@ -174,12 +111,12 @@ pub(crate) fn write_database<E: From<io::Error>>(
     for name in [buckets::MEMBERS, buckets::MEMBERS_REMOVED, buckets::CLUSTER] {
         file.add(name, BucketWriter::default())?;
     }
-    Ok(file.finish()?)
+    file.finish()
 }
 
 fn write_records<W: Write + Seek>(
     file: &mut FileWriter<W>,
-    records: TenantRecords,
+    records: &TenantRecords,
 ) -> io::Result<()> {
     let mut meta = vec![(buckets::STORAGE_VERSION, STORAGE_VERSION.into())];
     if let Some(compacted) = records.compacted {
@@ -192,16 +129,16 @@ fn write_records<W: Write + Seek>(
     file.add_all(buckets::META, meta)?;
 
     let (mut leases, mut owners) = (BucketWriter::default(), BucketWriter::default());
-    let (mut sorted, mut yielder) = (records.leases, CpuYielder::default());
+    let (mut sorted, mut yielder) = (Vec::from_iter(&records.leases), CpuYielder::default());
     sorted.sort_unstable_by_key(|(id, _)| id.to_be_bytes());
     for (id, record) in sorted {
         let lease = buckets::Lease {
-            id,
+            id: *id,
             ttl: record.ttl_secs,
             remaining_ttl: record.checkpoint_secs,
         };
         leases.put(file, &id.to_be_bytes(), &lease.encode_to_vec())?;
-        if let Some(owner) = record.owner {
+        if let Some(owner) = &record.owner {
             owners.put(file, &id.to_be_bytes(), owner.as_bytes())?;
         }
         yielder.tick();

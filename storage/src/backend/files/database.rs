@@ -17,7 +17,7 @@ use lsm_tree::{AnyTree, Memtable, SequenceNumberCounter};
 use std::{fs, io, path::Path, sync::Arc};
 
 /// The database's folder in that of the catalog.
-pub(super) const FJALL_DIR: &str = "fjall";
+pub(crate) const FJALL_DIR: &str = "fjall";
 const CACHE_BYTES: u64 = 2 << 20;
 const OPEN_FILES_MAX: usize = 16;
 const KEYSPACE: &str = "catalog";
@@ -29,7 +29,7 @@ const JOURNAL_FILE: &str = "0.jnl";
 const CONSTANT_FILES: [(&str, &[u8]); 3] =
     [("version", b"FJL\x03"), (JOURNAL_FILE, b""), ("lock", b"")];
 
-pub(super) fn io_error(error: lsm_tree::Error) -> io::Error {
+pub(crate) fn io_error(error: lsm_tree::Error) -> io::Error {
     match error {
         lsm_tree::Error::Io(error) => error,
         error => io::Error::new(io::ErrorKind::InvalidData, error),
@@ -56,7 +56,7 @@ fn open_or_create(path: &Path) -> io::Result<Database> {
 
 /// Removes everything beside the database. Release 0.2.0 converts a catalog of an older format, and
 /// may have been stopped before it removed the old files, which can have erased records.
-pub(super) fn remove_unused(folder: &Path) -> io::Result<()> {
+pub(crate) fn remove_unused(folder: &Path) -> io::Result<()> {
     let mut unused = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
     unused.retain(|entry| entry.file_name() != FJALL_DIR);
     if unused.is_empty() {
@@ -71,9 +71,9 @@ pub(super) fn remove_unused(folder: &Path) -> io::Result<()> {
     sync_dir(folder)
 }
 
-pub(super) struct CatalogDatabase {
+pub(crate) struct CatalogDatabase {
     /// All versions of the records that have changed since the last ingestion.
-    pub(super) overlay: Arc<Memtable>,
+    pub(crate) overlay: Arc<Memtable>,
     keyspace: Keyspace,
     database: Database,
 }
@@ -94,7 +94,7 @@ impl CatalogDatabase {
     }
 
     /// Creates and syncs an empty database. The caller must sync the folder above it.
-    pub(super) fn create(path: &Path) -> io::Result<CatalogDatabase> {
+    pub(crate) fn create(path: &Path) -> io::Result<CatalogDatabase> {
         let created = Self::with_keyspace(open_or_create(path)?)?;
         // fjall has extended the unused journal to 64 MiB.
         let journal = fs::File::options()
@@ -151,7 +151,7 @@ impl CatalogDatabase {
 
     /// Durably writes all of the overlay or nothing. Views keep the old overlay, and do not see the
     /// new tables.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         if self.overlay.is_empty() {
             return Ok(());
         }

@@ -23,7 +23,7 @@ const TRAILER_MAGIC: &[u8; 6] = b"SFA!\x01\x00";
 /// A table has some ten sections with short names.
 const SECTIONS_BYTES_MAX: u64 = 64 << 10;
 
-pub(super) fn check_manifest(catalog: &Path) -> Result<(), OpenError> {
+pub(crate) fn check_manifest(catalog: &Path) -> Result<(), OpenError> {
     let current = catalog.join(CURRENT_FILE);
     let bytes = std::fs::read(&current).map_err(|e| OpenError::unreadable(&current, e))?;
     let (version, checksum) =

@@ -53,7 +53,7 @@ fn a_catalog_of_level_1_is_refused_and_is_not_taken_for_damage() {
     let Err(error @ OpenError::OlderFormat { .. }) = Store::open(dir.path(), options()) else {
         panic!("the catalog is not refused for its format");
     };
-    assert!(!error.is_damage() && error.to_string().contains("Holdfast 0.2.0"));
+    assert!(!error.is_damage() && error.to_string().contains("upgrade convert"));
     assert_eq!(files_in(dir.path()), before);
 }
 

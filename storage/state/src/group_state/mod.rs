@@ -17,13 +17,12 @@ use crate::request::response::Refusal;
 use crate::tenant_registry::Registry;
 use crate::tenant_state::quarantine::{CopyState, QuarantineCause};
 use crate::tenant_state::{Shared, Tenant};
-use crate::transfer::validator::issuers_without_uid;
 use crate::watch::Inbox;
 use futures::channel::oneshot;
 use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Store;
-use holdfast_storage::level::{LevelError, OLDEST_LEVEL};
+use holdfast_storage::level::OLDEST_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -163,19 +162,6 @@ impl Tenants {
             level if level <= self.members().level() => Ok(()),
             level => Err(Refusal::NotFinalized(level)),
         }
-    }
-
-    /// Checks that all issuers require the UID. Copies of tenants that another cluster serves do
-    /// not count, because nobody can change them here.
-    ///
-    /// # Errors
-    /// [`LevelError::OldIssuers`].
-    pub fn check_issuers(&self) -> Result<(), LevelError> {
-        let is_elsewhere = |id| self.registry().get(id).is_some_and(|it| it.is_elsewhere());
-        let served = self.all().into_iter().filter(|it| !is_elsewhere(it.id));
-        LevelError::check_issuers(
-            served.flat_map(|tenant| issuers_without_uid(&tenant.name(), &tenant.auth_copy())),
-        )
     }
 
     /// Whether a tenant has removed the CA of a caller's certificate. A lagging member still

@@ -30,13 +30,6 @@ impl Membership {
             self.raised_level = lowest;
         }
     }
-
-    /// Whether a member has published a level that this program does not read. Only the newest
-    /// state decides: an earlier one may be from before the finalization.
-    pub fn has_old_level(&self) -> bool {
-        self.version()
-            .is_some_and(|lowest| lowest.level < OLDEST_LEVEL)
-    }
 }
 
 impl Member {

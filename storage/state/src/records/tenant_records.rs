@@ -95,20 +95,8 @@ impl TenantRecords {
 
     /// Encodes the records as keys and values of the store, for `tenant`.
     pub fn encode(&self, tenant: TenantId) -> impl Iterator<Item = (Bytes, Bytes)> {
-        // The id of a restored cluster depends on this order, and must be equal on all members.
-        let first = [
-            RecordKind::Revision,
-            RecordKind::Compacted,
-            RecordKind::OwnedLeases,
-        ];
-        let rest = RecordKind::ALL
-            .iter()
-            .copied()
-            .filter(move |kind| !first.contains(kind));
-        first
-            .into_iter()
-            .chain(rest)
-            .flat_map(move |kind| self.encode_kind(kind, tenant))
+        let kinds = RecordKind::ALL.iter();
+        kinds.flat_map(move |kind| self.encode_kind(*kind, tenant))
     }
 
     fn encode_kind(&self, kind: RecordKind, tenant: TenantId) -> Vec<(Bytes, Bytes)> {

@@ -9,10 +9,9 @@ use crate::request::response::Refusal;
 use crate::tenant_state::Tenant;
 use crate::transfer::import::ImportStep;
 use crate::transfer::steps::{RowHash, RowSteps, encode_records, final_steps};
-use crate::transfer::validator::{InvalidContents, Validator, issuers_without_uid};
+use crate::transfer::validator::{InvalidContents, Validator};
 use bytes::Bytes;
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::level::LevelError;
 use holdfast_storage::mvcc::KeySpan;
 use holdfast_storage::{Revision, Row, crc32c};
 use std::fmt::Display;
@@ -93,9 +92,8 @@ impl Export {
     pub fn validate(&self) -> Result<(), InvalidContents> {
         let mut stored = TenantRecords::stored(&self.view, self.tenant.id)?;
         stored.retain(|(key, _)| CopyPath::Move.carries(key));
-        let (records, _) = Validator(CopyPath::Move).stored_records(self.tenant.id, &stored)?;
-        let old = issuers_without_uid(&self.tenant.name(), &records.auth);
-        Ok(LevelError::check_issuers(old)?)
+        let validated = Validator(CopyPath::Move).stored_records(self.tenant.id, &stored);
+        validated.map(drop)
     }
 
     fn records(&self) -> Result<Vec<(Bytes, Bytes)>, Refusal> {

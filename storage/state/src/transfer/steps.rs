@@ -1,4 +1,4 @@
-//! The steps in which the target of a move gets a tenant, from another cluster or from a backup.
+//! The steps in which a running cluster gets a tenant, from another cluster or from a backup.
 
 use crate::kv::bounds::row_bytes;
 use crate::kv::etcd_row::encode_as_etcd;
@@ -12,7 +12,7 @@ use holdfast_storage::{RecordKind, Revision, Row, TenantId, crc32c};
 /// Maximum bytes of a step. Larger steps would delay the other tenants of the target.
 const STEP_BYTES: u64 = 512 << 10;
 /// Maximum rows of a step: few enough that the target applies it inline, without a backlog.
-const STEP_ROWS: usize = 999;
+pub const STEP_ROWS: usize = 999;
 
 /// Divides rows, which come in the order of their revisions, into steps.
 pub struct RowSteps {
@@ -20,6 +20,9 @@ pub struct RowSteps {
     sent: Revision,
     waiting: Vec<Row>,
     waiting_bytes: u64,
+    bytes_max: u64,
+    /// What each row takes in a request beyond its size for the quota.
+    extra_row_bytes: u64,
 }
 
 impl RowSteps {
@@ -29,7 +32,17 @@ impl RowSteps {
             sent: Revision::last(revision),
             waiting: Vec::new(),
             waiting_bytes: 0,
+            bytes_max: STEP_BYTES,
+            extra_row_bytes: 0,
         }
+    }
+
+    /// Makes the steps fit into requests of this size, in which each row takes further bytes.
+    #[must_use]
+    pub fn for_requests(mut self, request_bytes_max: u64, extra_row_bytes: u64) -> RowSteps {
+        self.bytes_max = STEP_BYTES.min(request_bytes_max / 2);
+        self.extra_row_bytes = extra_row_bytes;
+        self
     }
 
     /// Adds a row. Returns a step with earlier rows, if they fill one.
@@ -37,7 +50,8 @@ impl RowSteps {
         let (main, before) = (row.revision.main, self.waiting.len());
         self.waiting_bytes += row_bytes(&row);
         self.waiting.push(row);
-        let is_full = before > 0 && (self.waiting_bytes > STEP_BYTES || before >= STEP_ROWS);
+        let bytes = self.waiting_bytes + self.waiting.len() as u64 * self.extra_row_bytes;
+        let is_full = before > 0 && (bytes > self.bytes_max || before >= STEP_ROWS);
         // The row beyond the limits shows whether the transaction before it is complete.
         is_full.then(
             || match self.waiting.partition_point(|row| row.revision.main < main) {

@@ -16,7 +16,6 @@ use crate::transfer::transfers::Transfers;
 use bytes::Bytes;
 use holdfast_auth::AuthState;
 use holdfast_auth::bounds::STATE_BYTES;
-use holdfast_storage::level::LevelError;
 use holdfast_storage::mvcc::{IMPORTED_REVISION_MAX, REVISION_MAX};
 use holdfast_storage::{RecordKind, Row, TenantId};
 
@@ -36,9 +35,6 @@ pub enum InvalidContents {
     /// No cluster writes such contents.
     #[error("{0}")]
     Malformed(String),
-    /// They need the rules of an older release.
-    #[error(transparent)]
-    Level(#[from] LevelError),
 }
 
 impl From<RestoreError> for InvalidContents {
@@ -57,16 +53,6 @@ fn require(holds: bool, fault: &str) -> Result<(), InvalidContents> {
     holds
         .then_some(())
         .ok_or_else(|| InvalidContents::Malformed(fault.to_owned()))
-}
-
-/// Names the issuers of a tenant that do not require its UID, for [`LevelError::check_issuers`].
-/// A [`Validator`] accepts them, because it also decides the results of commands, and verifies old
-/// backups in the background.
-pub fn issuers_without_uid(tenant: &str, auth: &AuthState) -> Vec<String> {
-    auth.issuers()
-        .filter(|(_, issuer)| !issuer.requires_uid)
-        .map(|(name, _)| format!("issuer {name:?} of tenant {tenant:?}"))
-        .collect()
 }
 
 /// Validates what enters by one path. Each method fails with [`InvalidContents`].

@@ -53,7 +53,7 @@ pub(super) fn newest_revision(list: &Value, uid: &str) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
-/// No tenant during the upgrade, because this release does not read the archive of release 0.2.0.
+/// No tenant during the upgrade, because two releases then write the archive by turns.
 fn choose_backed_up(activity: &mut Activity, claim: Claim) -> Option<Subject> {
     if activity.world.is_upgrading.load(Relaxed) {
         return None;

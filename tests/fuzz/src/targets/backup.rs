@@ -7,7 +7,7 @@
 use crate::input::Input;
 use holdfast_backup::file::bolt::FileWriter;
 use holdfast_backup::file::wal::WalCheck;
-use holdfast_backup::file::{Backup, BackupError, HashCheck, Progress};
+use holdfast_backup::file::{HashCheck, Progress, SnapshotFile};
 use holdfast_state::TenantRecords;
 use holdfast_storage::TenantId;
 use std::io::Cursor;
@@ -29,21 +29,21 @@ pub(crate) fn run(data: &[u8]) -> bool {
         }
     };
     let (length, progress) = (file.len(), Progress::default());
-    let Ok(backup) = Backup::verify(Box::new(file), HashCheck::IfPresent, &progress) else {
+    let Ok(backup) = SnapshotFile::verify(Box::new(file), HashCheck::IfPresent, &progress) else {
         return false;
     };
     let (mut rows, mut bytes) = (0, 0);
-    let read = backup.read_rows(&progress, |row| {
+    let read = backup.image.rows().read(&mut |row| {
         (rows, bytes) = (rows + 1, bytes + row.key.len() + row.value.len());
-        Ok::<_, BackupError>(())
+        Ok(())
     });
     read.expect("what was verified can be read");
-    assert_eq!(rows, backup.contents.rows);
+    assert_eq!(rows, backup.image.counts.rows);
     assert!(bytes <= length, "more was read than was there");
-    let mut records: Vec<_> = backup.contents.records.encode(TenantId::DEFAULT).collect();
+    let mut records: Vec<_> = backup.image.records.encode(TenantId::DEFAULT).collect();
     records.sort();
     let loaded = TenantRecords::decode(&records, TenantId::DEFAULT).expect("valid records");
-    assert_eq!(loaded.auth, backup.contents.records.auth);
+    assert_eq!(loaded.auth, backup.image.records.auth);
     true
 }
 

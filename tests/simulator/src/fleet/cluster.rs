@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_auth::{Caller, ROOT};
 use holdfast_backup::file::encryption::KeySet;
-use holdfast_backup::file::{Backup, HashCheck, Progress};
+use holdfast_backup::file::{HashCheck, Progress, SnapshotFile};
 use holdfast_doubles::MemoryStore;
 use holdfast_state::{
     Command, Machine, MachineOptions, Member, Outcome, Refusal, Tenant, TenantChange, TenantRecord,
@@ -97,29 +97,29 @@ impl Cluster {
         let keys = KeySet::parse(&"5a".repeat(32)).ok_or("the backup key is invalid")?;
         let (mut file, progress) = (Cursor::new(Vec::new()), Progress::default());
         holdfast_backup::file::write(state, TenantId::DEFAULT, 1, Some(&keys), &mut file)?;
-        let backup = Backup::verify(Box::new(file.into_inner()), HashCheck::Skipped, &progress)?;
+        let backup =
+            SnapshotFile::verify(Box::new(file.into_inner()), HashCheck::Skipped, &progress)?;
         let mut platform = backup.platform()?.ok_or("the file has no tenants")?;
         let mut contents = Vec::new();
         let ids = Vec::from_iter(platform.others().map(|(id, _)| id));
-        let tenants = platform.verify(&keys, &ids, &progress)?;
-        platform.read_rows(&keys, &ids, &progress, &mut |id, row| {
-            contents.push(Change::PutRow(id, row));
-            Ok(())
-        })?;
+        let tenants = platform.images(&keys, &ids, &progress)?;
+        for tenant in &tenants {
+            let mut add = |id, row| {
+                contents.push(Change::PutRow(id, row));
+                Ok(())
+            };
+            tenant.rows().read(&mut |row| add(tenant.id, row))?;
+            let staged = holdfast_state::staging_id(tenant.id);
+            (tenant.rows()).read_rollback_parts(&mut |row| add(staged, row))?;
+        }
         platform.registry.prepare_restore();
         let mut records = platform.registry.to_records();
         records.retain(|(key, _)| {
             registry_record_tenant(key).is_none_or(|id| tenants.iter().any(|one| one.id == id))
         });
-        records.push(level_record(backup.contents.origin.level));
+        records.push(level_record(backup.image.origin.level));
         for tenant in tenants {
-            records.extend(
-                tenant
-                    .contents
-                    .records
-                    .encode(tenant.id)
-                    .chain(tenant.other_records),
-            );
+            records.extend(tenant.stored_records(tenant.id));
         }
         contents.extend(records.into_iter().map(put_record));
         Cluster::load(id, FIRST_POSITION, contents)

@@ -271,7 +271,7 @@ async fn a_second_before_the_first_round_has_a_new_tenant_and_an_import_is_empty
     );
     for target in [second, Target::Newest] {
         let recovered = world.recover(TenantUid(1), target).await;
-        assert!(recovered.unwrap().is_importing);
+        assert!(recovered.unwrap().lacks_keys());
     }
     world.assert_current().await;
 }

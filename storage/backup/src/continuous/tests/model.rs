@@ -2,12 +2,12 @@
 //! tenants really had.
 
 use super::world::{State, World, recover, rows_of};
-use crate::continuous::{ArchiveError, Recovered, Target};
+use crate::continuous::{ArchiveError, Target};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use holdfast_auth::{AuthChange, KeyRange};
 use holdfast_state::request::DeleteRange;
-use holdfast_state::{Command, TenantChange, TenantUid, Timeline, raised_revision};
+use holdfast_state::{Command, TenantChange, TenantImage, TenantUid, Timeline, raised_revision};
 use holdfast_storage::Change;
 use object_store::aws::AmazonS3Builder;
 use object_store::prefix::PrefixStore;
@@ -169,12 +169,8 @@ impl Model {
         for (id, record) in registry.iter() {
             let mut one = recover(&recovery, record.uid, Target::Newest).await?;
             rows.extend(rows_of(&one).into_iter().map(|row| Change::PutRow(id, row)));
-            let contents = &mut one.backup.contents;
-            contents.continue_at(raised_revision(
-                contents.records.revision,
-                self.world.time_ms(),
-            ));
-            records.extend(contents.records.encode(id));
+            one.continue_at(raised_revision(one.records.revision, self.world.time_ms()));
+            records.extend(one.records.encode(id));
         }
         records.push(Timeline::child_of(parent).record());
         rows.extend(
@@ -317,7 +313,7 @@ impl ClusterHistory {
     }
 
     /// Asserts that the tenant really had the recovered state, and that the state matches `target`.
-    fn assert_had(&self, uid: u128, target: Target, recovered: &Recovered) {
+    fn assert_had(&self, uid: u128, target: Target, recovered: &TenantImage) {
         let found = State::of(recovered);
         let at = |time: Option<u64>| {
             let own = self.states.iter();
@@ -333,7 +329,7 @@ impl ClusterHistory {
         let has_keys =
             |state: &State| (state.revision, &state.keys) == (found.revision, &found.keys);
         assert!(
-            at(recovered.time_ms).any(has_keys),
+            at(recovered.origin.archived.unwrap().keys_time_ms).any(has_keys),
             "{target:?} has other keys"
         );
         let has_records = |state: &State| {
@@ -343,15 +339,28 @@ impl ClusterHistory {
             state.auth == found.auth && (1..4).filter(is_needed).eq(found.leases.clone())
         };
         assert!(
-            at(Some(recovered.records_time_ms)).any(has_records)
-                || self.had_before_and_after(uid, &found, recovered.records_time_ms),
+            at(Some(recovered.origin.archived.unwrap().records_time_ms)).any(has_records)
+                || self.had_before_and_after(
+                    uid,
+                    &found,
+                    recovered.origin.archived.unwrap().records_time_ms
+                ),
             "{target:?} has other users or leases: {found:?}"
         );
         match target {
             Target::Newest => {}
             Target::Revision(revision) => assert_eq!(found.revision, revision),
             Target::Second(second) => {
-                assert_eq!(recovered.time_ms.unwrap().div_ceil(1_000), second);
+                assert_eq!(
+                    recovered
+                        .origin
+                        .archived
+                        .unwrap()
+                        .keys_time_ms
+                        .unwrap()
+                        .div_ceil(1_000),
+                    second
+                );
                 let times = self.reported.iter().filter(|time| **time == second * 1_000);
                 assert!(times.count() < 2, "{target:?} is ambiguous");
             }

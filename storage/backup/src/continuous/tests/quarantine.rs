@@ -38,7 +38,8 @@ async fn assert_only_others_are_backed_up(world: &mut World) {
     let other = world.recover(TenantUid(0), Target::Newest).await.unwrap();
     assert_eq!(State::of(&other), world.states()[&0]);
     let kept = world.recover(UID, Target::Newest).await.unwrap();
-    assert!(kept.is_interrupted && !other.is_interrupted);
+    let [of_kept, of_other] = [&kept, &other].map(|it| it.origin.archived.unwrap());
+    assert!(of_kept.is_interrupted && !of_other.is_interrupted);
     assert_eq!(State::of(&kept).revision, 2);
 }
 

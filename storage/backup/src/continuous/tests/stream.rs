@@ -276,12 +276,11 @@ async fn open_newest(world: &World) -> Result<Recovery, String> {
 }
 
 #[tokio::test]
-async fn newer_backups_of_release_0_2_0_are_named_and_stay_untouched() {
+async fn an_unrelated_old_timeline_is_a_choice_until_it_is_outlived_and_stays_untouched() {
     let mut world = backed_up().await;
     let old = write_old_manifest(&world, 1, 1, 5_000).await;
     let refusal = open_newest(&world).await.err().unwrap();
-    assert!(refusal.contains("those of Holdfast 0.2.0"), "{refusal}");
-    assert!(!world.open(world.timeline().id).await.unwrap().is_newest);
+    assert!(refusal.contains(&timeline_name(1)), "{refusal}");
 
     // These rounds outlast the retention.
     for _ in 0..30 {
@@ -303,7 +302,8 @@ async fn a_manifest_of_release_0_2_0_is_older_if_a_leader_saw_it_or_if_term_and_
             .saturating_add_signed(term_offset);
         write_old_manifest(&world, world.timeline().id, term, offset_ms).await;
         let is_older = term_offset < 0 && offset_ms < 0;
-        assert_eq!(open_newest(&world).await.is_ok(), is_older);
+        let head = open_newest(&world).await.unwrap().head;
+        assert_eq!(head.ends_with("-old"), !is_older);
         world.elect();
         world.round().await;
         assert!(open_newest(&world).await.unwrap().is_newest);
@@ -316,7 +316,7 @@ async fn a_damaged_manifest_of_release_0_2_0_may_be_the_newest_until_a_leader_ha
     let old = write_old_manifest(&world, world.timeline().id, 1, 0).await;
     fs::write(old, "damaged").unwrap();
     let refusal = open_newest(&world).await.err().unwrap();
-    assert!(refusal.contains("those of Holdfast 0.2.0"), "{refusal}");
+    assert!(refusal.contains("-old, which cannot be read"), "{refusal}");
     world.elect();
     world.round().await;
     assert!(open_newest(&world).await.unwrap().is_newest);

@@ -4,19 +4,18 @@ use crate::continuous::manifest::timeline_name;
 use crate::continuous::stream::{PREFIX, object_name};
 use crate::continuous::uploader::Leader;
 use crate::continuous::{
-    Archive, ArchiveError, BackupHealth, Manifest, Member, Recovered, Recovery, Retention, Target,
-    Uploader, UploaderOptions, Wanted,
+    Archive, ArchiveError, BackupHealth, Manifest, Member, Recovery, Retention, Target, Uploader,
+    UploaderOptions, Wanted,
 };
 use crate::file::encryption::KeySet;
-use crate::file::{BackupError, Progress};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use holdfast_auth::Caller;
 use holdfast_doubles::MemoryStore;
 use holdfast_state::request::Put;
 use holdfast_state::{
-    Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
-    level_record,
+    Command, Machine, MachineOptions, TenantChange, TenantImage, TenantRecords, TenantUid, Tenants,
+    Timeline, level_record,
 };
 use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::lease::Millis;
@@ -52,8 +51,8 @@ impl State {
         }
     }
 
-    pub(super) fn of(recovered: &Recovered) -> State {
-        State::new(&recovered.backup.contents.records, rows_of(recovered))
+    pub(super) fn of(recovered: &TenantImage) -> State {
+        State::new(&recovered.records, rows_of(recovered))
     }
 }
 
@@ -62,20 +61,17 @@ pub(super) async fn recover(
     recovery: &Recovery,
     uid: TenantUid,
     target: Target,
-) -> Result<Recovered, ArchiveError> {
+) -> Result<TenantImage, ArchiveError> {
     recovery.recover(uid, &recovery.download(&[uid], target).await?)
 }
 
-pub(super) fn rows_of(recovered: &Recovered) -> Vec<Row> {
+pub(super) fn rows_of(recovered: &TenantImage) -> Vec<Row> {
     let mut rows = Vec::new();
-    let each = |row| {
+    let mut each = |row| {
         rows.push(row);
-        Ok::<_, BackupError>(())
+        Ok(())
     };
-    recovered
-        .backup
-        .read_rows(&Progress::default(), each)
-        .unwrap();
+    recovered.rows().read(&mut each).unwrap();
     rows
 }
 
@@ -430,7 +426,7 @@ impl World {
         &self,
         uid: TenantUid,
         target: Target,
-    ) -> Result<Recovered, ArchiveError> {
+    ) -> Result<TenantImage, ArchiveError> {
         recover(&self.open(self.timeline().id).await?, uid, target).await
     }
 

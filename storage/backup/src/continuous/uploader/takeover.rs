@@ -64,8 +64,7 @@ impl Uploader {
             tracing::info!(timeline = id, "began a new timeline of backups");
         }
         (manifest.writer, manifest.term) = (writer, term);
-        let old = self.archive.list_old_manifests(&id).await?;
-        manifest.old_number = old.last().map_or(0, |(number, _)| *number);
+        manifest.old_number = self.archive.last_old_number(&id).await?;
         manifest.interval_ms = self.options.interval.as_millis() as u64;
         manifest.is_claimed = timeline.claims.contains(&writer);
         (manifest.cluster_id, manifest.number) = (self.options.cluster_id, manifest.number + 1);

@@ -10,15 +10,15 @@ use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
 use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::REGISTRY;
 use crate::continuous::{ArchiveError, Chain, History, Manifest, merge};
-use crate::file::{Backup, BackupError, Origin, check_room};
-use holdfast_state::{CopyPath, Transfers, Validator};
+use crate::file::check_room;
+use holdfast_state::{CopyPath, Origin, Validator};
 use holdfast_storage::TenantId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -32,9 +32,9 @@ const BYTES_PER_MS: u64 = 20_000;
 /// The delay after a failure doubles from this up to the interval. That also limits the full
 /// backups of a tenant whose every backup is damaged.
 const RETRY_DELAY_MIN_MS: u64 = 10_000;
-/// The free disk space that a chain needs, in multiples of its size: for the downloads, for the
-/// snapshot, and as a margin for the uploads of other tenants.
-const DISK_SPACE_FACTOR: u64 = 3;
+/// The free disk space that a chain needs, in multiples of its size: for the downloads, and as a
+/// margin for the uploads of other tenants.
+const DISK_SPACE_FACTOR: u64 = 2;
 /// Fewer than a restore has, because each takes a connection and up to 1 MiB of the member.
 const REQUESTS_IN_FLIGHT: usize = 8;
 
@@ -322,10 +322,6 @@ impl LeaderContext {
             requests_in_flight: REQUESTS_IN_FLIGHT,
         };
         let fetched = fetcher.fetch(&chains).await?;
-        let origin = Origin {
-            cluster_id: self.uploader.options.cluster_id,
-            level: holdfast_storage::level::newest_level(),
-        };
         let tenant_of =
             |due: &DueChain| (due.uid != REGISTRY).then_some(TenantId(due.chain.tenant_id));
         let tenants = Vec::from_iter(batch.iter().map(tenant_of));
@@ -333,10 +329,8 @@ impl LeaderContext {
         let check = move || {
             let _permit = permit;
             let all = fetched.into_iter().zip(tenants);
-            all.map(|(chain, tenant)| {
-                check_contents(&chain, (origin, tenant), &directory, bytes_max).err()
-            })
-            .collect()
+            all.map(|(chain, tenant)| check_contents(&chain, tenant, bytes_max).err())
+                .collect()
         };
         Ok(tokio::task::spawn_blocking(check)
             .await
@@ -347,8 +341,7 @@ impl LeaderContext {
 /// Checks the newest state of a chain. The registry has no `tenant`.
 fn check_contents(
     chain: &FetchedChain,
-    (origin, tenant): (Origin, Option<TenantId>),
-    directory: &Path,
+    tenant: Option<TenantId>,
     bytes_max: usize,
 ) -> Result<(), ArchiveError> {
     chain.check_complete()?;
@@ -359,10 +352,13 @@ fn check_contents(
     let state = &merge::MergedState::of_part(&chain.parts, chain.parts.len() - 1);
     let mut shares = KeyShares::new(bytes_max);
     loop {
-        let merge =
-            |file: &mut _| merge::merge(&chain.parts, (origin, tenant), state, &mut shares, file);
-        let (_, other_records) = Backup::in_temporary_file(directory, merge)?;
-        Transfers::decode(&other_records, tenant)?;
+        merge::merge(
+            &chain.parts,
+            (Origin::default(), tenant),
+            state,
+            &mut shares,
+            None,
+        )?;
         if !shares.advance() {
             return Ok(());
         }
@@ -373,9 +369,6 @@ fn check_contents(
 fn is_damage(error: &ArchiveError) -> bool {
     matches!(
         error,
-        ArchiveError::Object { .. }
-            | ArchiveError::Invalid(_)
-            | ArchiveError::Records(_)
-            | ArchiveError::Contents(BackupError::Record { .. } | BackupError::Contents(_))
+        ArchiveError::Object { .. } | ArchiveError::Invalid(_) | ArchiveError::Records(_)
     )
 }

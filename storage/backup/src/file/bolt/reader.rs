@@ -191,11 +191,6 @@ impl<'a> Database<'a> {
         Ok(buckets)
     }
 
-    /// Permits reading the pages again. Within one pass, a page that is read twice is damage.
-    pub(crate) fn begin_pass(&self) {
-        self.visited.borrow_mut().clear();
-    }
-
     /// Reads the page `id`, to which `parent` refers, with the pages that continue it.
     fn node(&self, parent: u64, id: u64) -> Result<Node, BoltError> {
         if !(FIRST_PAGE..self.meta.pages).contains(&id) {
@@ -264,6 +259,7 @@ fn newest_meta(source: &dyn ReadAt) -> Result<Meta, BoltError> {
 }
 
 /// A leaf or branch, and the number of its elements that were read.
+#[derive(Clone)]
 struct Node {
     id: u64,
     bytes: Bytes,
@@ -333,6 +329,8 @@ pub struct Cursor<'a> {
     /// The last key of a leaf or branch, and whether it was of a leaf. In this order of reading,
     /// the keys of a valid tree never decrease, and only a branch's key can be repeated.
     last: (Vec<u8>, bool),
+    /// Lower keys are skipped.
+    first_key: Vec<u8>,
 }
 
 impl<'a> Cursor<'a> {
@@ -343,7 +341,15 @@ impl<'a> Cursor<'a> {
             path: Vec::new(),
             element_flags,
             last: (Vec::new(), false),
+            first_key: Vec::new(),
         }
+    }
+
+    /// Skips the elements with lower keys, without reading their pages.
+    #[must_use]
+    pub fn starting_at(mut self, key: &[u8]) -> Cursor<'a> {
+        key.clone_into(&mut self.first_key);
+        self
     }
 
     fn step(&mut self) -> Result<Option<Element>, BoltError> {
@@ -371,6 +377,13 @@ impl<'a> Cursor<'a> {
                     page,
                     "a bucket is nested, or a value is outside all buckets",
                 );
+            }
+            // The next element of a branch has the lowest key after this child.
+            if key[..] < self.first_key[..]
+                && (is_leaf
+                    || (node.next < node.elements && node.clone().advance()?.1 <= self.first_key))
+            {
+                continue;
             }
             if is_leaf {
                 return Ok(Some(Element { key, value, page }));

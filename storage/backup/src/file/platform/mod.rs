@@ -6,10 +6,11 @@
 //! cannot be removed, exchanged or given another CA without the backup key.
 
 mod read;
+mod stream;
 mod write;
 
 pub use crate::file::error::PlatformError;
-pub use read::{OtherTenant, Platform};
+pub use read::Platform;
 pub(crate) use write::write;
 
 use bytes::Bytes;

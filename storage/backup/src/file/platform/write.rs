@@ -8,11 +8,12 @@ use crate::file::ExportError;
 use crate::file::bolt::{BucketWriter, FileWriter};
 use crate::file::encryption::{Cipher, KeySet};
 use holdfast_runtime::threads::CpuYielder;
-use holdfast_state::{Registry, ResetTenant, Rollback, TenantRecords, staging_id, stored_revision};
+use holdfast_state::{Origin, Registry, TenantImage, TenantRecords, stored_revision};
 use holdfast_storage::backend::StoreView;
-use holdfast_storage::{Revision, TenantId};
+use holdfast_storage::{Row, TenantId};
 use prost::Message;
 use std::io::{self, Seek, Write};
+use std::sync::Arc;
 
 /// A chunk ends with the item that takes its memory above this.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -20,8 +21,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Adds the platform's buckets. Without `keys`, the other tenants are only listed.
 pub(crate) fn write<W: Write + Seek>(
     file: &mut FileWriter<W>,
-    view: &StoreView,
-    cluster_id: u64,
+    view: &Arc<StoreView>,
+    default: &TenantImage,
     keys: Option<&KeySet>,
     excluded: &[TenantId],
 ) -> Result<(), ExportError> {
@@ -30,7 +31,8 @@ pub(crate) fn write<W: Write + Seek>(
     records.sort_unstable();
     let hash = registry_hash(&records);
     file.add_all(REGISTRY_BUCKET, records)?;
-    let name = stream_name(cluster_id, stored_revision(view, TenantId::DEFAULT)?, &hash);
+    let cluster_id = default.origin.cluster_id;
+    let name = stream_name(cluster_id, default.records.revision, &hash);
     let mut head = vec![(REGISTRY_HASH, hash.into_bytes())];
     let fence = view
         .meta(&TenantRecords::fence_key(TenantId::DEFAULT))?
@@ -52,10 +54,17 @@ pub(crate) fn write<W: Write + Seek>(
             .iter()
             .filter(|(id, record)| *id != TenantId::DEFAULT && !record.is_elsewhere())
         {
-            match excluded.contains(&id) {
-                true => stream.add_reset_tenant(view, id)?,
-                false => stream.add_tenant(view, id)?,
-            }
+            let image = if excluded.contains(&id) {
+                // A restored cluster then keeps it closed, and neither forgets it nor serves it empty.
+                let reset =
+                    TenantImage::of_reset(id, stored_revision(view, id)?, Origin::default());
+                reset.map_err(io::Error::other)?
+            } else if view.is_quarantined(id) {
+                return Err(ExportError::Quarantined(id));
+            } else {
+                TenantImage::of_store(view, id, cluster_id)?
+            };
+            stream.add_tenant(&image)?;
         }
         stream.end_chunk(true)?;
         stream.file.add(STREAM_BUCKET, stream.bucket)?;
@@ -74,58 +83,32 @@ struct TenantStreamWriter<'a, W> {
 }
 
 impl<W: Write + Seek> TenantStreamWriter<'_, W> {
-    /// Writes an excluded tenant as if it had been reset. A restored cluster then keeps it closed,
-    /// instead of forgetting it or serving it empty.
-    fn add_reset_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
-        let reset = ResetTenant::at(stored_revision(view, id)?);
-        for (key, value) in reset.map_err(io::Error::other)?.records(id) {
+    fn add_tenant(&mut self, image: &TenantImage) -> io::Result<()> {
+        let tenant = image.id.0;
+        for (key, value) in image.stored_records(image.id) {
             self.add(Item {
-                tenant: id.0,
+                tenant,
                 key,
                 value,
                 ..Item::default()
             })?;
         }
-        Ok(())
-    }
-
-    fn add_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
-        if view.is_quarantined(id) {
-            return Err(ExportError::Quarantined(id));
-        }
-        // A running rollback is saved too, so that a restored cluster can finish it. Its rows are
-        // stored under a separate id, the tenant's staging id.
-        let rollback = Rollback::running_in(view, id)?;
-        let owners = [Some(id), rollback.is_some().then(|| staging_id(id))];
-        for (key, value) in TenantRecords::stored(view, id)?.into_iter().chain(rollback) {
-            self.add(Item {
-                tenant: id.0,
-                key,
-                value,
-                ..Item::default()
-            })?;
-        }
-        let rows = |owner| {
-            view.scan(owner, Revision::first(0), i64::MAX)
-                .map(move |row| (owner, row))
+        let item = |row: Row, is_staged| Item {
+            tenant,
+            key: row.key,
+            value: row.value,
+            revision: Some(row.revision.main),
+            sub_revision: row.revision.sub,
+            create_revision: row.create_revision,
+            version: row.version,
+            lease: row.lease,
+            tombstone: row.tombstone,
+            writer: row.writer,
+            is_staged,
         };
-        for (owner, row) in owners.into_iter().flatten().flat_map(rows) {
-            let row = row?;
-            self.add(Item {
-                tenant: id.0,
-                key: row.key,
-                value: row.value,
-                revision: Some(row.revision.main),
-                sub_revision: row.revision.sub,
-                create_revision: row.create_revision,
-                version: row.version,
-                lease: row.lease,
-                tombstone: row.tombstone,
-                writer: row.writer,
-                is_staged: owner != id,
-            })?;
-        }
-        Ok(())
+        image.rows().read(&mut |row| self.add(item(row, false)))?;
+        // A restored cluster finishes a running rollback.
+        (image.rows()).read_rollback_parts(&mut |row| self.add(item(row, true)))
     }
 
     fn add(&mut self, item: Item) -> io::Result<()> {

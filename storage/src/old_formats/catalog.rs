@@ -1,0 +1,28 @@
+//! The catalog of format level 1: a tree of fjall's engine, lsm-tree, with the records of today.
+
+use crate::backend::{CatalogDatabase, FJALL_DIR, check_manifest, io_error, remove_unused};
+use lsm_tree::{
+    AbstractTree, Config, Guard, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
+};
+use std::io;
+use std::path::Path;
+
+/// Replaces the tree in `folder`, unless release 0.2.0 has. Records are copied as they are stored,
+/// so encrypted ones need no key.
+pub(super) fn convert(folder: &Path) -> io::Result<()> {
+    let path = folder.join(FJALL_DIR);
+    if !path.try_exists()? {
+        // The engine would take a tree without its list of tables for an empty one.
+        check_manifest(folder).map_err(io::Error::other)?;
+        let counter = SequenceNumberCounter::default;
+        let tree = Config::new(folder, counter(), counter()).open();
+        let mut database = CatalogDatabase::create(&path)?;
+        for record in tree.map_err(io_error)?.iter(SeqNo::MAX, None) {
+            let (key, value) = record.into_inner().map_err(io_error)?;
+            let record = InternalValue::from_components(key, value, 0, ValueType::Value);
+            database.overlay.insert(record);
+        }
+        database.flush()?;
+    }
+    remove_unused(folder)
+}
