@@ -1,6 +1,9 @@
 //! Reads a backup as a restore would, and changes nothing.
 
+use std::collections::BTreeSet;
+
 use holdfast_backup::continuous::Target;
+use holdfast_storage::TenantId;
 
 use super::{downloads::Downloads, failure, found::Selection, on_thread, print, source::Source};
 use crate::{Failure, cli::SelectionArgs};
@@ -24,12 +27,23 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
         if timelines.is_empty() {
             timelines.push(source.wanted.timeline.take());
         }
+        let mut importing = BTreeSet::new();
         for timeline in timelines {
             source.wanted.timeline = timeline;
             let found = source.read(&selection, &directory)?.complete()?;
+            // The keys of an unfinished import are still at their source.
+            let lacking = found.tenants.iter().filter(|it| it.lacks_keys());
+            let others = lacking.filter(|it| it.id != TenantId::DEFAULT);
+            importing.extend(others.map(|it| format!(" --exclude {}", it.settings.name)));
             print(found.summary());
         }
-        print(format!("{source} is intact and can be restored."));
+        let condition = match importing.is_empty() {
+            true => String::new(),
+            false => format!(" with{}", String::from_iter(importing)),
+        };
+        print(format!(
+            "{source} is intact and can be restored{condition}."
+        ));
         Ok(())
     })
     .await

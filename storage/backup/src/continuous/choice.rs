@@ -155,7 +155,7 @@ impl Recovery {
             .rfind(|id| is_earlier(id))
             .or(history.first());
         let (Some(first), Some(last)) = (history.first(), last) else {
-            return all.into_failure().map_or(Ok(None), Err);
+            return all.take_failure().map_or(Ok(None), Err);
         };
         let mut recovery = all.open(&Arc::new(archive), (first, &history), directory);
         if head.is_none() && recovery.parallel.iter().any(|it| is_earlier(&it.timeline)) {

@@ -186,7 +186,6 @@ impl Archive {
                 .map(|it| it.as_mut().map(|(manifest, _)| manifest));
             let is_superseded = match (&mut found, new) {
                 (Err(ArchiveError::Store(_) | ArchiveError::Key(_)), _) => return found.map(drop),
-                (Err(ArchiveError::NotFound(_)), _) => true,
                 (Ok((old, _)), Some(Ok(new))) => {
                     link((&name, old), (&id, new));
                     false

@@ -132,10 +132,12 @@ impl Timelines {
     }
 
     /// Why no timeline can be read, if there are some.
-    pub(crate) fn into_failure(self) -> Option<ArchiveError> {
-        let mut errors = self.unreadable.into_values();
-        let error = errors.find(|error| !matches!(error, ArchiveError::NotFound(_)));
-        error.filter(|_| self.lineage.0.is_empty())
+    pub(crate) fn take_failure(&mut self) -> Option<ArchiveError> {
+        let is_failure = |error: &ArchiveError| {
+            self.lineage.0.is_empty() && !matches!(error, ArchiveError::NotFound(_))
+        };
+        let mut failures = self.unreadable.extract_if(.., |_, error| is_failure(error));
+        failures.next().map(|(_, error)| error)
     }
 
     /// The readable timeline that was written last. One that another continues is earlier, whatever
@@ -223,7 +225,7 @@ impl Timelines {
         Err(ArchiveError::NotFound(match named {
             _ if choices.is_empty() => "--backup-url has no backups".to_owned(),
             Some(_) => format!("give one of these as --timeline:{choices}"),
-            None => return Err(self.ambiguity()),
+            None => return Err(self.take_failure().unwrap_or_else(|| self.ambiguity())),
         }))
     }
 
