@@ -164,6 +164,7 @@ fn of_data_dir(error: &DataDirError) -> ServerExit {
     match error {
         DataDirError::Etcd { .. }
         | DataDirError::Encrypting { .. }
+        | DataDirError::FailedConversion(_)
         | DataDirError::Foreign { .. }
         | DataDirError::LogDirChanged { .. }
         | DataDirError::NewerFormat { .. }

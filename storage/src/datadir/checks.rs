@@ -25,13 +25,12 @@ const ALLOWED_IN_NEW_DIRECTORY: [&str; 11] = [
 
 /// Files that a member reads. Without `FORMAT`, they are the remains of another member.
 /// `db` is etcd's database.
-const MEMBER_FILES: [&str; 13] = [
+const MEMBER_FILES: [&str; 12] = [
     crate::keyring::KEYRING_FILES[0],
     crate::keyring::KEYRING_FILES[1],
     super::IDENTITY_FILE,
     super::LOG_DIR_FILE,
     super::FORCED_FILE,
-    super::RESTORING_FILE,
     "db",
     "peers",
     "upgrade-started",
@@ -114,6 +113,7 @@ pub(super) fn refuse_foreign(
     accepts_files: bool,
 ) -> Result<(), DataDirError> {
     refuse_shared(root)?;
+    refuse_failed_conversion(root)?;
     for entry in std::fs::read_dir(root).map_err(io_error(root))? {
         let name = entry.map_err(io_error(root))?.file_name();
         if leads_to(&root.join(&name), log_dir) {
@@ -133,6 +133,14 @@ pub(super) fn refuse_foreign(
         }
     }
     Ok(())
+}
+
+/// Refuses what an interrupted conversion has left. A restore writes `FORMAT` before its marker.
+pub(crate) fn refuse_failed_conversion(root: &Path) -> Result<(), DataDirError> {
+    match root.join(super::RESTORING_FILE).exists() && !root.join(super::FORMAT_FILE).exists() {
+        true => Err(DataDirError::FailedConversion(root.to_owned())),
+        false => Ok(()),
+    }
 }
 
 /// Refuses a directory with the sticky bit, such as `/tmp`.

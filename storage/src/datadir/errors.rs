@@ -103,6 +103,9 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
+    /// A conversion into the directory was interrupted.
+    #[error("data directory: the conversion into {} is unfinished; if it no longer runs, delete this directory and convert again", .0.display())]
+    FailedConversion(PathBuf),
     /// The directory holds other files.
     #[error("data directory: {} is not empty and was not made by this program (it holds {found:?}); give a directory of its own", path.display())]
     Foreign {

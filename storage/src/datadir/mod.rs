@@ -21,6 +21,7 @@ mod peers_file;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checks::refuse_failed_conversion;
 pub use damaged_stores::DamagedStore;
 pub use errors::{DataDirError, InspectError};
 pub use identity::{Identity, IdentityError, Profile};

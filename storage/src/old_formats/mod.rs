@@ -55,8 +55,9 @@ pub fn convert_directory(
     new: &Path,
     new_log: Option<&Path>,
 ) -> Result<(), ConversionError> {
+    let has_member = old.join(datadir::IDENTITY_FILE).try_exists();
     require(
-        DataDir::has_member(old),
+        has_member.map_err(at(old))?,
         old,
         "this is not the data directory of a member",
     )?;
@@ -72,6 +73,8 @@ pub fn convert_directory(
         None => "the member has its raft log in this directory: omit --wal-dir",
     };
     require(old_log.is_some() == new_log.is_some(), old, fault)?;
+    let log = old_log.clone().unwrap_or_else(|| old.join("log"));
+    require(has_files(&log), &log, "the member's raft log is missing")?;
     let sources = [Some(old), old_log.as_deref()];
     for target in [Some(new), new_log].into_iter().flatten() {
         check_target(target, sources.into_iter().flatten())?;
@@ -102,25 +105,27 @@ pub fn convert_directory(
     give_to_owner_of(old, new)
 }
 
+fn has_files(path: &Path) -> bool {
+    let is_used =
+        |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|it| it.file_name() != "lost+found");
+    fs::read_dir(path).is_ok_and(|mut entries| entries.any(is_used))
+}
+
 fn check_target<'a>(
     target: &Path,
     sources: impl Iterator<Item = &'a Path>,
 ) -> Result<(), ConversionError> {
-    let is_used =
-        |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|it| it.file_name() != "lost+found");
-    let has_files = fs::read_dir(target).is_ok_and(|mut entries| entries.any(is_used));
-    require(
-        !has_files,
-        target,
-        "it is not empty. If a conversion into it has failed, delete it",
-    )?;
+    datadir::refuse_failed_conversion(target)?;
+    require(!has_files(target), target, "it is not empty")?;
+    // Its parent must exist: one that root created would not admit the member.
     let absolute = std::path::absolute(target).map_err(at(target))?;
-    let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
+    let parent = absolute.parent().unwrap_or(&absolute);
+    let existing = absolute.canonicalize().or_else(|_| parent.canonicalize());
+    let existing = existing.map_err(at(parent))?;
     for source in sources {
         let source = source.canonicalize().map_err(at(source))?;
-        let is_inside = existing.as_ref().is_some_and(|it| it.starts_with(source));
         require(
-            !is_inside,
+            !existing.starts_with(source),
             target,
             "it must lie outside of the old directory",
         )?;
