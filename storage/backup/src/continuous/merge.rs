@@ -14,13 +14,14 @@ use holdfast_state::{
     RowSource, RowVisitor, TenantImage, TenantRecords, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::{Row, TenantId};
+use holdfast_storage::{RecordKind, Row, TenantId};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The TTL of a lease that began and ended between two known states, so that neither has it.
+/// The TTL of a lease that began and ended between two known states, so that neither has it. It is
+/// short, because such a lease is typically that of a lock.
 const UNKNOWN_LEASE_SECONDS: i64 = 60;
 
 /// The memory of a key in a [`RowCheck`] besides its name.
@@ -176,32 +177,47 @@ pub(crate) fn merge(
         // Only a tenant without leases can begin the import again.
         records.leases.clear();
     }
-    if !state.has_own_records {
-        add_later_leases(&mut records, &mut checked, files, tenant)?;
+    let unknown = match state.has_own_records {
+        true => 0,
+        false => add_later_leases(&mut records, &mut checked, files, tenant)?,
+    };
+    let mut image = TenantImage::new(tenant, (records, &stored), (rows, checked), origin)?;
+    if unknown > 0 {
+        image.notes.push(format!(
+            "Keys have {unknown} leases that ended soon after this revision, and whose TTL the backup lacks. Unless they are renewed, those keys expire after {UNKNOWN_LEASE_SECONDS} s."
+        ));
     }
-    Ok(TenantImage::new(
-        tenant,
-        (records, &stored),
-        (rows, checked),
-        origin,
-    )?)
+    Ok(image)
 }
 
-/// The keys may have leases that earlier records lack. Those come from the last part, or else get
-/// a default TTL.
+/// The keys may have leases that earlier records lack. Those come from the last part or its marks.
+/// Returns the number of those that neither has.
 fn add_later_leases(
     earlier: &mut TenantRecords,
     rows: &mut CheckedRows,
     files: &[(Part, Download)],
     tenant: TenantId,
-) -> Result<(), ArchiveError> {
-    let later = TenantRecords::decode(&records(files)?, tenant)?.leases;
-    let mut later = HashMap::<_, _>::from_iter(later);
-    for id in rows.take_missing_leases(earlier) {
-        let unknown = || LeaseRecord::nearest(UNKNOWN_LEASE_SECONDS, 0);
-        earlier
-            .leases
-            .push((id, later.remove(&id).unwrap_or_else(unknown)));
+) -> Result<usize, ArchiveError> {
+    let missing = rows.take_missing_leases(earlier);
+    let Some((_, last)) = files.last().filter(|_| !missing.is_empty()) else {
+        return Ok(0);
+    };
+    let mut later = BTreeMap::new();
+    let is_lease = |key: &[u8]| RecordKind::of_key(key) == Some((RecordKind::Lease, tenant));
+    last.items(|item| {
+        let change = item.change.filter(|it| is_lease(&it.key));
+        later.extend(change.and_then(|it| Some((it.key, it.value?))));
+        Ok(())
+    })?;
+    later.extend(records(files)?);
+    let later = TenantRecords::decode(&Vec::from_iter(later), tenant)?.leases;
+    let (mut later, mut unknown) = (HashMap::<_, _>::from_iter(later), 0);
+    for id in missing {
+        let record = later.remove(&id).unwrap_or_else(|| {
+            unknown += 1;
+            LeaseRecord::nearest(UNKNOWN_LEASE_SECONDS, 0)
+        });
+        earlier.leases.push((id, record));
     }
-    Ok(())
+    Ok(unknown)
 }

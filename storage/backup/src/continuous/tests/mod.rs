@@ -337,3 +337,24 @@ async fn a_lease_between_two_uploads_is_restored_with_or_without_keys() {
         assert_eq!(restored.leases, [1]);
     }
 }
+
+#[tokio::test]
+async fn a_revision_between_two_marks_has_the_ttl_of_its_lease_or_a_note() {
+    for is_in_mark in [false, true] {
+        let mut world = backed_up().await;
+        assert!(world.apply(ACME, &Command::LeaseGrant { id: 1, ttl: 99 }));
+        world.put(ACME, 1, 0, 1);
+        let target = Target::Revision(world.tenants().get(ACME).unwrap().revision());
+        world.put(ACME, 2, 0, 0);
+        if is_in_mark {
+            world.tick().await;
+            world.tick().await;
+        }
+        assert!(world.apply(ACME, &Command::LeaseRevoke { id: 1 }));
+        world.round().await;
+        let image = world.recover(UID, target).await.unwrap();
+        let ttl = image.records.leases[0].1.ttl_secs;
+        let expected = if is_in_mark { (99, 0) } else { (60, 1) };
+        assert_eq!((ttl, image.notes.len()), expected);
+    }
+}
