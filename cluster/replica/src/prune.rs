@@ -3,13 +3,16 @@
 
 use holdfast_state::{RowBytes, Tenant, Tenants};
 use holdfast_storage::Revision;
-use holdfast_storage::backend::ReadError;
+use holdfast_storage::backend::{Caching, ReadError};
 use holdfast_storage::planted::{Defect, is_planted};
 
 /// A batch ends when its rows have this size. They must be read, since the index has no sizes.
 pub const PRUNE_BATCH_BYTES: u64 = 8 << 20;
 /// Versions that leave the index at once. A batch exceeds its size by at most this many rows.
 const STEP_ROWS: usize = 8;
+/// The same while the rows are short on average. Each step searches the index anew.
+const SHORT_STEP_ROWS: usize = 64;
+const SHORT_ROW_BYTES: u64 = 8 << 10;
 
 /// Result of one batch.
 #[derive(Debug)]
@@ -46,16 +49,15 @@ pub fn prune(
     let mut dropped = Vec::new();
     let mut step = Some(tenant.index.prune(max.min(STEP_ROWS)));
     while let Some((revisions, is_done)) = step {
-        for revision in &revisions {
-            match tenants.store().get(tenant.id, *revision) {
-                Ok(Some(row)) => {
-                    bytes.add_row(&row);
-                    pruned.bytes = bytes.total;
-                }
-                Ok(None) => pruned.unsized_rows = pruned.unsized_rows.map(|rows| rows + 1),
-                Err(error) => pruned.unsized_rows = Err(error),
-            }
-        }
+        let mut missing = revisions.len();
+        let store = tenants.store();
+        let read = store.read(tenant.id, &revisions, Caching::Bypass, |_, row| {
+            bytes.add_row(&row);
+            missing -= 1;
+            Ok::<_, ReadError>(())
+        });
+        pruned.bytes = bytes.total;
+        pruned.unsized_rows = read.and(pruned.unsized_rows).map(|rows| rows + missing);
         dropped.extend_from_slice(&revisions);
         pruned.rows = dropped.len();
         pruned.is_done = is_done;
@@ -63,7 +65,13 @@ pub fn prune(
         if is_done || is_full || revisions.is_empty() {
             break;
         }
-        step = tenant.index.prune_more(STEP_ROWS.min(max - pruned.rows));
+        let are_short = pruned.bytes <= pruned.rows as u64 * SHORT_ROW_BYTES;
+        let rows = if are_short {
+            SHORT_STEP_ROWS
+        } else {
+            STEP_ROWS
+        };
+        step = tenant.index.prune_more(rows.min(max - pruned.rows));
     }
     if pruned.rows > 0 && !is_planted(Defect::PrunedRowsKept) {
         drop_rows(dropped, bytes);

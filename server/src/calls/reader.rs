@@ -26,23 +26,20 @@ use tonic::Status;
 /// Smaller responses need no reservation after they are built.
 pub(crate) const SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// If a read exceeds its estimated size, it is retried with a limit multiplied by this factor.
-const LONGER_READ_FACTOR: u64 = 4;
-
 /// Memory of a long read for each key, besides its name and value: selection, row and message.
 const READ_KEY_BYTES: u64 = 128;
 
 /// Why a read failed.
 pub(crate) enum ReadFailure {
-    /// The response would exceed the given limit.
-    TooLong,
+    /// The response would exceed the given limit. It is expected to have so many bytes.
+    TooLong(u64),
     Failed(Status),
 }
 
 impl From<Refusal> for ReadFailure {
     fn from(refusal: Refusal) -> ReadFailure {
         match refusal {
-            Refusal::ResponseTooLarge { .. } => Self::TooLong,
+            Refusal::ResponseTooLarge { expected, .. } => Self::TooLong(expected),
             refusal => Self::Failed(refuse(refusal)),
         }
     }
@@ -89,14 +86,17 @@ impl<'a> TenantReader<'a> {
         &self,
         range: Authorized<Range>,
     ) -> Result<EncodedResponse<pb::RangeResponse>, Status> {
-        let cost = CostEstimator::new(self.connection).range_cost(range.request());
+        let mut cost = CostEstimator::new(self.connection).range_cost(range.request());
         self.charge_for(cost);
         if !cost.is_long() {
             match self.read_now(&range, self.short_read_bytes()) {
-                Err(ReadFailure::TooLong) => {}
+                Err(ReadFailure::TooLong(expected)) => cost.bytes = expected,
                 Err(ReadFailure::Failed(status)) => return Err(status),
                 Ok(response) => return Ok(self.respond(response)),
             }
+        } else {
+            let sampled = CostEstimator::new(self.connection).sampled_bytes(range.request());
+            cost.bytes = cost.bytes.max(sampled);
         }
         let range = Arc::new(range);
         // Also encode off the runtime, which takes as long as the read.
@@ -156,7 +156,8 @@ impl<'a> TenantReader<'a> {
         let response_bytes_within = |memory: u64| memory.saturating_sub(key_overhead) / 2;
         let limit = self.long_read_bytes_max();
         // The last limit that proved too small, and the limit wanted for the next attempt.
-        let (mut insufficient_bytes, mut bytes) = (0, cost.bytes.max(LONG_RANGE_BYTES));
+        let with_margin = |bytes: u64| bytes.saturating_add(bytes / 4).max(LONG_RANGE_BYTES);
+        let (mut insufficient_bytes, mut bytes) = (0, with_margin(cost.bytes));
         loop {
             // A mere estimate must not make the read wait for other accounts. So ask for at most
             // 3/4 of the present share, which may still shrink, unless an attempt has shown that
@@ -189,12 +190,12 @@ impl<'a> TenantReader<'a> {
             match response {
                 Ok(response) => return Ok((response, memory)),
                 Err(ReadFailure::Failed(status)) => return Err(status),
-                Err(ReadFailure::TooLong) if max_bytes < limit => {
-                    (insufficient_bytes, bytes) =
-                        (max_bytes, max_bytes.saturating_mul(LONGER_READ_FACTOR));
+                Err(ReadFailure::TooLong(expected)) if max_bytes < limit => {
+                    insufficient_bytes = max_bytes;
+                    bytes = with_margin(expected).max(2 * max_bytes);
                 }
-                Err(ReadFailure::TooLong) => {
-                    return Err(refuse(Refusal::ResponseTooLarge { limit }));
+                Err(ReadFailure::TooLong(expected)) => {
+                    return Err(refuse(Refusal::ResponseTooLarge { limit, expected }));
                 }
             }
         }
@@ -204,11 +205,11 @@ impl<'a> TenantReader<'a> {
         &self,
         txn: Authorized<Txn>,
     ) -> Result<EncodedResponse<pb::TxnResponse>, Status> {
-        let cost = CostEstimator::new(self.connection).txn_cost(txn.request());
+        let mut cost = CostEstimator::new(self.connection).txn_cost(txn.request());
         self.charge_for(cost);
         if !cost.is_long() {
             match self.read_txn_now(&txn, self.short_read_bytes()) {
-                Err(ReadFailure::TooLong) => {}
+                Err(ReadFailure::TooLong(expected)) => cost.bytes = expected,
                 Err(ReadFailure::Failed(status)) => return Err(status),
                 Ok(response) => return Ok(self.respond(response)),
             }

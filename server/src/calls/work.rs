@@ -5,7 +5,7 @@ use holdfast_auth::KeyRange;
 use holdfast_config::Config;
 use holdfast_node::state::State;
 use holdfast_state::request::{Op, Order, Range, RevisionFilter, Txn};
-use holdfast_state::{Command, RESPONSE_BYTES_MAX, Tenant, TxnPuts};
+use holdfast_state::{Command, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES, Refusal, Tenant, TxnPuts};
 use std::sync::Arc;
 
 /// Ranges of more keys are read and encoded off the connections' runtime, because that takes
@@ -13,6 +13,10 @@ use std::sync::Arc;
 pub(crate) const LONG_RANGE_KEYS: u64 = 2_000;
 /// Responses of more bytes are also read and encoded off the runtime.
 pub(crate) const LONG_RANGE_BYTES: u64 = 2 << 20;
+
+/// What is read of a long range to estimate its size.
+const SAMPLED_ROWS: u64 = 8;
+const SAMPLED_BYTES_MAX: u64 = 64 << 10;
 
 /// Assumed length of a name in a list, to reserve memory before it is read.
 const NAME_BYTES_ASSUMED: u64 = 64;
@@ -152,7 +156,10 @@ impl<'a> CostEstimator<'a> {
         };
         let bounded_by_limit =
             range.order == Order::Natural && !range.filter.is_set() && !is_historical;
-        let average_row_bytes = self.tenant.size_bytes() / rows.max(1);
+        let average_row_bytes = match range.keys_only {
+            true => ROW_OVERHEAD_BYTES + self.tenant.total_key_bytes() / rows.max(1),
+            false => self.tenant.size_bytes() / rows.max(1),
+        };
         ReadCost {
             keys: if bounded_by_limit {
                 returned_keys
@@ -160,12 +167,40 @@ impl<'a> CostEstimator<'a> {
                 keys
             }
             .max(1),
-            bytes: if range.count_only || range.keys_only {
+            bytes: if range.count_only {
                 0
             } else {
                 returned_keys.saturating_mul(average_row_bytes)
             },
         }
+    }
+
+    /// The size of the response if all rows are like the first few. They may be much longer than
+    /// the tenant's average, and a read that exceeds its estimate must begin again.
+    pub(crate) fn sampled_bytes(&self, range: &Range) -> u64 {
+        if range.keys_only || range.count_only || range.filter.is_set() {
+            return 0;
+        }
+        let first = Range {
+            limit: SAMPLED_ROWS,
+            revision: 0,
+            order: Order::Natural,
+            ..range.clone()
+        };
+        let tenants = &self.state.tenants;
+        let bytes = match tenants.range_within(self.tenant, &first, SAMPLED_BYTES_MAX) {
+            Ok(sample) => {
+                let lengths = sample.rows.iter().map(|it| it.key.len() + it.value.len());
+                lengths.sum::<usize>() as u64 + SAMPLED_ROWS * ROW_OVERHEAD_BYTES
+            }
+            Err(Refusal::ResponseTooLarge { expected, .. }) => expected,
+            Err(_) => 0,
+        };
+        let rows = match range.limit {
+            0 => self.keys_in(&range.keys),
+            limit => self.keys_in(&range.keys).min(limit),
+        };
+        (bytes / SAMPLED_ROWS).saturating_mul(rows)
     }
 
     pub(crate) fn txn_cost(&self, txn: &Txn) -> ReadCost {

@@ -191,7 +191,7 @@ impl<'a> TenantWriter<'a> {
         match response {
             Ok(response) => return Ok((response, reservation)),
             Err(ReadFailure::Failed(status)) => return Err(status),
-            Err(ReadFailure::TooLong) => drop(reservation),
+            Err(ReadFailure::TooLong(_)) => drop(reservation),
         }
         let cost = ReadCost {
             keys: deferred.missing_rows(),

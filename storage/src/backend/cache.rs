@@ -5,6 +5,7 @@
 //! when many reads miss it, and shrinks again when reads become rare.
 
 use super::record;
+use super::staged::Lookup;
 use crate::types::{Revision, Row, TenantId};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -164,19 +165,21 @@ impl RowCache {
         row
     }
 
-    /// Appends an element for each revision to `out`.
-    pub(super) fn get_many(
+    /// Sets the elements of `out` whose rows it has.
+    pub(super) fn find_many(
         &self,
         generation: u64,
         tenant: TenantId,
         revisions: &[Revision],
-        out: &mut Vec<Option<Row>>,
+        out: &mut [Lookup],
     ) {
         let records = self.records.load();
-        let keys = revisions
-            .iter()
-            .map(|at| CacheKey::new(generation, tenant, *at));
-        out.extend(keys.map(|key| row(records.as_deref(), key)));
+        for (slot, revision) in out.iter_mut().zip(revisions) {
+            let key = CacheKey::new(generation, tenant, *revision);
+            if let Some(row) = row(records.as_deref(), key) {
+                *slot = Lookup::Found(row);
+            }
+        }
     }
 
     /// `record` must not be a small slice of a much larger buffer.
@@ -276,7 +279,8 @@ mod tests {
         };
         // Reads of many rows do not count, and 4,000 misses in a second are too few to grow the
         // cache.
-        cache.get_many(0, TENANT, &[absent; 10_000], &mut Vec::new());
+        let mut lookups = Vec::from_iter((0..10_000).map(|_| Lookup::Absent));
+        cache.find_many(0, TENANT, &[absent; 10_000], &mut lookups);
         assert_eq!(kept_after(4_000, 1), 1);
         assert_eq!(kept_after(6_000, 2), 4);
         // The cache shrinks only after a whole period with few reads.

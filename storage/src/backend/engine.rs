@@ -28,15 +28,20 @@ impl Engine {
         }
     }
 
-    /// The record of a row.
-    pub(super) fn get(
+    /// See [`FileEngine::read`].
+    pub(super) fn read<E: From<ReadError>>(
         &self,
         tenant: TenantId,
-        revision: Revision,
-    ) -> Result<Option<Bytes>, ReadError> {
+        revisions: &[Revision],
+        share: bool,
+        mut visit: impl FnMut(usize, Bytes) -> Result<(), E>,
+    ) -> Result<(), E> {
         match self {
-            Engine::Files(engine) => engine.get(tenant, revision),
-            Engine::External(engine) => Ok(engine.get(tenant, revision)),
+            Engine::Files(engine) => engine.read(tenant, revisions, share, visit),
+            Engine::External(engine) => (0..)
+                .zip(revisions)
+                .filter_map(|(at, revision)| Some((at, engine.get(tenant, *revision)?)))
+                .try_for_each(|(at, record)| visit(at, record)),
         }
     }
 

@@ -26,6 +26,7 @@ mod generation_storage;
 mod generations;
 mod open;
 mod persist;
+mod read;
 mod reclaim;
 mod record;
 mod repair;
@@ -45,6 +46,7 @@ pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use generations::CurrentGeneration;
 pub(crate) use generations::current_generation_dir;
 pub use persist::Persisted;
+pub use read::Caching;
 pub use record::{RowHeader, encode as encode_record};
 pub use repair::RepairError;
 pub use replace::{IncomingStore, ReplaceError};
@@ -55,14 +57,13 @@ pub(crate) use replace::IncomingGeneration;
 
 use crate::change::Change;
 use crate::keyring::{KeyOwner, Keyring};
-use crate::types::{LogPosition, Revision, Row, TenantId};
+use crate::types::{LogPosition, Revision, TenantId};
 use bytes::Bytes;
 use cache::RowCache;
-use engine::Engine;
 use generation_storage::GenerationStorage;
 use parking_lot::Mutex;
 use persist::{Persister, Writer};
-use staged::{Lookup, StagedChanges, StagedRead};
+use staged::StagedChanges;
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// Staged changes are sealed at this size, so that no large vector grows while readers wait.
@@ -231,105 +232,6 @@ impl Store {
     /// is the time since any fixed moment. It may take milliseconds.
     pub fn adapt_cache(&self, now: Duration) {
         self.cache.adapt(now);
-    }
-
-    /// Reads one row from the cache, the staged changes or the engine.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the row cannot be read or is invalid.
-    pub fn get(&self, tenant: TenantId, revision: Revision) -> Result<Option<Row>, ReadError> {
-        let generation = self.staged.generation();
-        if let Some(row) = self.cache.get(generation, tenant, revision) {
-            return Ok(Some(row));
-        }
-        match self.staged.find(tenant, revision) {
-            StagedRead::Row(row) => Ok(row),
-            StagedRead::FromEngine(engine) => self.fetch(&engine, tenant, revision),
-        }
-    }
-
-    /// Reads many rows of one tenant into `out`, which is cleared first, one element per revision.
-    /// This is cheaper than many [`Store::get`] calls, since the staged changes are locked once.
-    /// All rows are of the same contents, even if [`Store::install`] replaces them meanwhile.
-    ///
-    /// # Errors
-    /// As [`Store::get`]; `out` is then incomplete.
-    pub fn get_many(
-        &self,
-        tenant: TenantId,
-        revisions: &[Revision],
-        out: &mut Vec<Option<Row>>,
-    ) -> Result<(), ReadError> {
-        self.get_first(tenant, revisions, usize::MAX, out)
-    }
-
-    /// Like [`Store::get_many`], but `out` ends with the row at which more than `bytes_max` were
-    /// read from the disk.
-    ///
-    /// # Errors
-    /// As [`Store::get_many`].
-    pub fn get_first(
-        &self,
-        tenant: TenantId,
-        revisions: &[Revision],
-        bytes_max: usize,
-        out: &mut Vec<Option<Row>>,
-    ) -> Result<(), ReadError> {
-        loop {
-            let generation = self.staged.generation();
-            out.clear();
-            self.cache.get_many(generation, tenant, revisions, out);
-            if out.iter().all(Option::is_some) {
-                return Ok(());
-            }
-            // Rows from the cache get a placeholder, so that only the others are looked up in the
-            // staged changes.
-            let mut lookups: Vec<Option<Lookup>> = out
-                .iter()
-                .map(|row| row.is_some().then_some(Lookup::Absent))
-                .collect();
-            let engine = self.staged.find_many(tenant, revisions, &mut lookups);
-            if engine.generation() != generation {
-                // The rows from the cache are of replaced contents.
-                continue;
-            }
-            let (mut count, mut bytes) = (0, 0);
-            for ((slot, lookup), &revision) in out.iter_mut().zip(lookups).zip(revisions) {
-                if bytes > bytes_max {
-                    break;
-                }
-                count += 1;
-                if slot.is_none() {
-                    *slot = match lookup {
-                        Some(Lookup::Found(row)) => Some(row),
-                        Some(Lookup::Dropped) => None,
-                        // Between the two lookups the row may have moved from staged to the engine,
-                        // never back.
-                        Some(Lookup::Absent) | None => self
-                            .fetch(&engine, tenant, revision)?
-                            .inspect(|row| bytes += row.key.len() + row.value.len()),
-                    };
-                }
-            }
-            out.truncate(count);
-            return Ok(());
-        }
-    }
-
-    fn fetch(
-        &self,
-        engine: &Engine,
-        tenant: TenantId,
-        revision: Revision,
-    ) -> Result<Option<Row>, ReadError> {
-        let Some(record) = engine.get(tenant, revision)? else {
-            return Ok(None);
-        };
-        let row = record::decode_sharing(revision, &record)
-            .map_err(|reason| Damage::of_row(tenant, revision, reason))?;
-        self.cache
-            .insert(engine.generation(), tenant, revision, record);
-        Ok(Some(row))
     }
 
     /// The rows of `tenant` from `from` through transaction `through_main`, in revision order, as

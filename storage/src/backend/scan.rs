@@ -181,7 +181,7 @@ impl Iterator for RowScan {
     type Item = Result<Row, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.advance(Row::clone, record::decode)
+        self.0.advance(Row::clone, record::decode_sharing)
     }
 }
 

@@ -371,18 +371,18 @@ impl StagedChanges {
         }
     }
 
-    /// [`StagedChanges::find`] for many revisions under one lock: fills the empty elements of
-    /// `out`, and returns the engine to read the absent ones from.
+    /// [`StagedChanges::find`] for many revisions under one lock: replaces the absent elements
+    /// of `out`, and returns the engine to read those from that remain absent.
     pub(super) fn find_many(
         &self,
         tenant: TenantId,
         revisions: &[Revision],
-        out: &mut [Option<Lookup>],
+        out: &mut [Lookup],
     ) -> Engine {
         let state = self.state.read();
         for (slot, &revision) in out.iter_mut().zip(revisions) {
-            if slot.is_none() {
-                *slot = Some(find_in(&state, tenant, revision));
+            if matches!(slot, Lookup::Absent) {
+                *slot = find_in(&state, tenant, revision);
             }
         }
         state.engine.clone()

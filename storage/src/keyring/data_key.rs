@@ -6,6 +6,7 @@
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{error::Unspecified, hkdf, hmac, rand};
+use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
 use std::collections::VecDeque;
 use std::fmt;
@@ -158,6 +159,19 @@ impl DataKey {
     /// # Errors
     /// [`CipherError`]
     pub fn open(&self, associated_data: &[u8], sealed: &[u8]) -> Result<Vec<u8>, CipherError> {
+        let mut plain = BytesMut::new();
+        self.open_into(associated_data, sealed, &mut plain)?;
+        Ok(plain.into())
+    }
+
+    /// Like [`DataKey::open`], but replaces the contents of `plain`. After an error, they must be
+    /// discarded.
+    pub(super) fn open_into(
+        &self,
+        associated_data: &[u8],
+        sealed: &[u8],
+        plain: &mut BytesMut,
+    ) -> Result<(), CipherError> {
         let split = || {
             let (salt, rest) = sealed
                 .strip_prefix(&self.id.0.to_le_bytes())?
@@ -165,15 +179,16 @@ impl DataKey {
             Some((salt, rest.split_first_chunk()?))
         };
         let (salt, (counter, body)) = split().ok_or(CipherError::NotAuthentic)?;
-        let mut plain = body.to_vec();
+        plain.clear();
+        plain.extend_from_slice(body);
         let opened = self.subkey(salt)?.cipher.open_in_place(
             nonce(*counter),
             Aad::from(associated_data),
-            &mut plain,
+            plain,
         );
         let length = opened.map_err(|_| CipherError::NotAuthentic)?.len();
         plain.truncate(length);
-        Ok(plain)
+        Ok(())
     }
 
     /// A keyed hash (HMAC-SHA-256), to look up a name without storing it.

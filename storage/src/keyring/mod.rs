@@ -22,7 +22,7 @@ pub use data_key::{CipherError, DataKey, KeyId, SEALED_OVERHEAD_BYTES, Secret, r
 use crate::disk::Disk;
 use crate::types::TenantId;
 use arc_swap::ArcSwap;
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, BytesMut};
 use copies::KeyringFiles;
 use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use parking_lot::Mutex;
@@ -286,9 +286,23 @@ impl Keyring {
         associated_data: &[u8],
         sealed: &[u8],
     ) -> Result<Vec<u8>, CipherError> {
+        let mut plain = BytesMut::new();
+        self.open_into(owner, associated_data, sealed, &mut plain)?;
+        Ok(plain.into())
+    }
+
+    /// Like [`Keyring::open`], but replaces the contents of `plain`. After an error, they must be
+    /// discarded.
+    pub(crate) fn open_into(
+        &self,
+        owner: KeyOwner,
+        associated_data: &[u8],
+        sealed: &[u8],
+        plain: &mut BytesMut,
+    ) -> Result<(), CipherError> {
         let id = KeyId::of(sealed).ok_or(CipherError::NotAuthentic)?;
         match self.keys.load().by_id.get(&id) {
-            Some((found, key)) if *found == owner => key.open(associated_data, sealed),
+            Some((found, key)) if *found == owner => key.open_into(associated_data, sealed, plain),
             Some(_) => Err(CipherError::NotAuthentic),
             None => Err(CipherError::UnknownKey),
         }

@@ -10,6 +10,7 @@
 //! or watch from the mark on can see are *garbage*, and *pruning* removes them later, in bounded
 //! steps.
 
+mod changes;
 mod edit;
 mod entries;
 mod generations;
@@ -27,6 +28,7 @@ mod txn;
 mod version;
 mod view;
 
+pub use changes::Changes;
 pub use generations::{Generation, Generations};
 pub use import::{IMPORTED_REVISION_MAX, ImportCheck};
 pub use prune::KeptTombstones;

@@ -106,9 +106,8 @@ fn prune(machine: &mut Machine) {
     let tenant = tenant(machine);
     let (dropped, done) = tenant.index.prune(usize::MAX);
     assert!(done);
-    let mut rows = Vec::new();
     let store = machine.tenants().store().clone();
-    store.get_many(TENANT, &dropped, &mut rows).unwrap();
+    let rows = Vec::from_iter(dropped.iter().map(|at| store.get(TENANT, *at).unwrap()));
     let bytes = rows.iter().flatten().collect();
     machine.drop_rows(&tenant, dropped, bytes);
 }

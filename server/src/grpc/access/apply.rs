@@ -108,9 +108,9 @@ impl AccessService<'_> {
             // Plan on a blocking thread. After `TooLong`, `read_long` retries with more memory.
             let read = |connection: Arc<Connection>, bytes_max| {
                 let (auth, identity, wire) = (auth.clone(), identity.clone(), wire.clone());
-                move || match cost.bytes + wire.field_count() * FIELD_BYTES <= bytes_max {
-                    true => Ok(plan(&connection, &auth, &identity.caller, &wire)?),
-                    false => Err(ReadFailure::TooLong),
+                move || match cost.bytes + wire.field_count() * FIELD_BYTES {
+                    bytes if bytes > bytes_max => Err(ReadFailure::TooLong(bytes)),
+                    _ => Ok(plan(&connection, &auth, &identity.caller, &wire)?),
                 }
             };
             let (plan, reservation) = self.reader.read_long(cost, read).await?;

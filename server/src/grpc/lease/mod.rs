@@ -192,9 +192,9 @@ impl<'a> LeaseService<'a> {
             let (local, reservation) = if cost.is_long() || cost.bytes > LONG_RANGE_BYTES {
                 let read = |connection: Arc<Connection>, max_bytes| {
                     let caller = caller.clone();
-                    move || match connection.tenant.leases.key_bytes(id) > max_bytes {
-                        true => Err(ReadFailure::TooLong),
-                        false => Ok(LeaseService::new(&connection).local_lease(&caller, id, keys)?),
+                    move || match connection.tenant.leases.key_bytes(id) {
+                        bytes if bytes > max_bytes => Err(ReadFailure::TooLong(bytes)),
+                        _ => Ok(LeaseService::new(&connection).local_lease(&caller, id, keys)?),
                     }
                 };
                 let (local, reservation) = self.reader.read_long(cost, read).await?;

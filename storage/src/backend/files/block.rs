@@ -4,7 +4,7 @@
 
 use crate::keyring::{CipherError, KeyOwner, Keyring};
 use crate::types::{Revision, TenantId};
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use crc32c::crc32c_append;
 use lz4_flex::block::{compress_into, decompress_size_prepended, get_maximum_output_size};
 
@@ -90,28 +90,29 @@ pub(super) fn encode(
     Ok(())
 }
 
-/// The contents of a block, which may share its memory. The error says what is wrong with it.
+/// The contents of a block. They take the beginning of `room` if they fit there, and a new
+/// allocation otherwise. The error says what is wrong with the block.
 pub(super) fn decode(
     keyring: Option<&Keyring>,
     address: BlockAddress,
-    block: &Bytes,
+    block: &[u8],
+    room: &mut BytesMut,
 ) -> Result<Bytes, &'static str> {
     let (checksum, body) = block.split_first_chunk().ok_or("block is truncated")?;
     if u32::from_le_bytes(*checksum) != address.checksum(body) {
         return Err("checksum does not match");
     }
-    let mut body = match keyring {
-        Some(keyring) => Bytes::from(
-            keyring
-                .open(address.owner(), &address.bytes(), body)
-                .map_err(CipherError::reason)?,
-        ),
-        None => block.slice_ref(body),
-    };
-    match &body[..] {
+    room.clear();
+    match keyring {
+        Some(keyring) => keyring
+            .open_into(address.owner(), &address.bytes(), body, room)
+            .map_err(CipherError::reason)?,
+        None => room.extend_from_slice(body),
+    }
+    match &room[..] {
         [PLAIN, ..] => {
-            body.advance(1);
-            Ok(body)
+            room.advance(1);
+            Ok(room.split().freeze())
         }
         // The library refuses a length that the payload cannot expand to, before it allocates.
         [LZ4, payload @ ..] => decompress_size_prepended(payload)
@@ -124,6 +125,14 @@ pub(super) fn decode(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn decode(
+        keyring: Option<&Keyring>,
+        address: BlockAddress,
+        block: &Bytes,
+    ) -> Result<Bytes, &'static str> {
+        super::decode(keyring, address, block, &mut BytesMut::new())
+    }
 
     #[test]
     fn a_repaired_checksum_does_not_hide_a_changed_moved_or_plain_block() {

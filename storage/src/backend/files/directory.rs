@@ -2,9 +2,10 @@
 
 use super::segment::SegmentId;
 use crate::{keyring::Keyring, types::TenantId};
-use bytes::Bytes;
 use quick_cache::sync::Cache;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, Mode, OFlags, fadvise, openat};
+use rustix::io::{pread, retry_on_intr};
 use std::{
     fs::File,
     io,
@@ -85,7 +86,7 @@ impl SegmentDirectory {
         id: SegmentId,
         part: SegmentFile,
         extent: Range<u32>,
-    ) -> io::Result<Bytes> {
+    ) -> io::Result<Vec<u8>> {
         let open = || self.file(id, part, OFlags::RDONLY).map(Arc::new);
         let file = match part {
             SegmentFile::Rows => self.open_files.get_or_insert_with(&id.number, open)?,
@@ -96,9 +97,15 @@ impl SegmentDirectory {
                 open()?
             }
         };
-        let mut bytes = vec![0; extent.len()];
-        file.read_exact_at(&mut bytes, extent.start.into())?;
-        Ok(bytes.into())
+        // Not zeroed first: jemalloc would take fresh pages from the kernel for that.
+        let mut bytes = Vec::with_capacity(extent.len());
+        while bytes.len() < extent.len() {
+            let offset = u64::from(extent.start) + bytes.len() as u64;
+            if retry_on_intr(|| pread(&file, spare_capacity(&mut bytes), offset))? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(bytes)
     }
 
     /// Writes without a sync. At offset 0, it creates the file.

@@ -14,12 +14,18 @@ use crate::{
     keyring::Keyring,
     types::{Revision, TenantId},
 };
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use holdfast_runtime::codec::ByteReader;
 use std::{io, ops::Range, sync::Arc};
 
-/// A scan reads this many bytes of rows at once.
-const SCAN_BYTES: u32 = 64 << 10;
+/// About this many bytes of rows are read at once.
+const READ_BYTES: u32 = 64 << 10;
+/// Rows that lie at most this far apart are read together. To copy the bytes between them costs
+/// less than another system call.
+const GAP_BYTES_MAX: u32 = 4 << 10;
+/// The size of an allocation that short rows share, and the longest row that does.
+const SHARED_BYTES: usize = 16 << 10;
+const SHARING_ROW_BYTES_MAX: usize = 1 << 10;
 
 /// An element of a file of headers.
 pub(super) struct Header {
@@ -52,11 +58,12 @@ pub(super) fn invalid(reason: &str) -> io::Error {
 
 impl Headers {
     pub(super) fn read(directory: &SegmentDirectory, segment: &Segment) -> io::Result<Headers> {
+        let file = directory.read(*segment.id, SegmentFile::Headers, 0..segment.header_bytes)?;
         Ok(Headers {
             id: *segment.id,
             keyring: directory.keyring.clone(),
             file_bytes: segment.header_bytes,
-            file: directory.read(*segment.id, SegmentFile::Headers, 0..segment.header_bytes)?,
+            file: file.into(),
             block: Bytes::new(),
         })
     }
@@ -71,7 +78,8 @@ impl Headers {
             let offset = self.file_bytes - self.file.len() as u32;
             let address = BlockAddress::Headers(self.id.tenant, self.id.number, offset);
             let block = take_sized(&mut self.file).and_then(|block| {
-                block::decode(self.keyring.as_deref(), address, &block).map_err(invalid)
+                let room = &mut BytesMut::new();
+                block::decode(self.keyring.as_deref(), address, &block, room).map_err(invalid)
             });
             self.block = block.map_err(|error| invalid(&format!("at offset {offset}: {error}")))?;
         }
@@ -96,23 +104,76 @@ impl Headers {
     }
 }
 
+/// Where a requested row is.
+struct Location {
+    /// Its position among the requested rows.
+    position: usize,
+    id: Arc<SegmentId>,
+    extent: Range<u32>,
+}
+
+impl Location {
+    fn is_read_with(&self, next: &Location) -> bool {
+        let gap = next.extent.start.checked_sub(self.extent.end);
+        self.id == next.id
+            && gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)
+            && self.extent.start / READ_BYTES == next.extent.start / READ_BYTES
+    }
+}
+
 impl FileEngine {
-    /// The record of a row.
-    pub(in crate::backend) fn get(
+    /// Visits the records of those of `revisions` that exist, with their positions. Neighbours are
+    /// read together if their revisions ascend. If they may `share` memory, a record that is kept
+    /// keeps up to [`SHARED_BYTES`].
+    pub(in crate::backend) fn read<E: From<ReadError>>(
         &self,
         tenant: TenantId,
-        revision: Revision,
-    ) -> Result<Option<Bytes>, ReadError> {
+        revisions: &[Revision],
+        share: bool,
+        mut visit: impl FnMut(usize, Bytes) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut shared = BytesMut::new();
+        let locations = self.locate(tenant, revisions)?;
+        for neighbours in locations.chunk_by(Location::is_read_with) {
+            let (first, last) = (&neighbours[0], &neighbours[neighbours.len() - 1]);
+            let (id, offset) = (*first.id, first.extent.start);
+            let bytes = self.read_rows(id, offset..last.extent.end)?;
+            for Location {
+                position, extent, ..
+            } in neighbours
+            {
+                let block = &bytes[(extent.start - offset) as usize..][..extent.len()];
+                let room = match share && block.len() <= SHARING_ROW_BYTES_MAX {
+                    true => {
+                        if shared.capacity() < block.len() {
+                            shared = BytesMut::with_capacity(SHARED_BYTES);
+                        }
+                        &mut shared
+                    }
+                    false => &mut BytesMut::new(),
+                };
+                let record = self.decode_row(id, extent.start, revisions[*position], block, room);
+                visit(*position, record?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn locate(&self, tenant: TenantId, revisions: &[Revision]) -> Result<Vec<Location>, ReadError> {
+        let mut locations = Vec::with_capacity(revisions.len());
         let contents = self.contents.read();
         contents.check_opened(tenant)?;
         let segments = contents.segments(tenant);
-        let Some((at, row)) = segment::find(segments, revision) else {
-            return Ok(None);
-        };
-        let (id, extent) = (Arc::clone(&segments[at].id), segments[at].extent(row));
-        drop(contents);
-        self.decode_row(*id, extent.start, revision, &self.read_rows(*id, extent)?)
-            .map(Some)
+        for (position, revision) in revisions.iter().enumerate() {
+            locations.extend(
+                segment::find(segments, *revision).map(|(at, row)| Location {
+                    position,
+                    id: Arc::clone(&segments[at].id),
+                    extent: segments[at].extent(row),
+                }),
+            );
+        }
+        Ok(locations)
     }
 
     fn decode_row(
@@ -120,11 +181,11 @@ impl FileEngine {
         id: SegmentId,
         offset: u32,
         revision: Revision,
-        block: &Bytes,
+        block: &[u8],
+        room: &mut BytesMut,
     ) -> Result<Bytes, ReadError> {
-        let tenant = id.tenant;
-        let keyring = self.directory.keyring.as_deref();
-        block::decode(keyring, BlockAddress::Row(tenant, revision), block).map_err(|reason| {
+        let (tenant, keyring) = (id.tenant, self.directory.keyring.as_deref());
+        block::decode(keyring, BlockAddress::Row(tenant, revision), block, room).map_err(|reason| {
             self.report_read_damage(
                 id,
                 SegmentFile::Rows,
@@ -135,7 +196,7 @@ impl FileEngine {
         })
     }
 
-    fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Bytes, ReadError> {
+    fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Vec<u8>, ReadError> {
         let read = self.directory.read(id, SegmentFile::Rows, extent);
         read.map_err(|error| self.unreadable(id, SegmentFile::Rows, error))
     }
@@ -167,7 +228,7 @@ pub(in crate::backend) struct SegmentScan {
     next: (usize, usize),
     through: Revision,
     /// What was read of the current segment: rows with their offset, or its headers.
-    rows: (u32, Bytes),
+    rows: (u32, Vec<u8>),
     headers: Option<Headers>,
 }
 
@@ -224,17 +285,17 @@ impl SegmentScan {
                 .entries
                 .partition_point(|entry| entry.revision() <= self.through);
             let ahead = start
-                .saturating_add(SCAN_BYTES)
+                .saturating_add(READ_BYTES)
                 .clamp(end, segment.extent(wanted - 1).end);
             self.rows = (start, self.engine.read_rows(*segment.id, start..ahead)?);
         }
         let (offset, rows) = &self.rows;
-        let block = rows.slice((start - offset) as usize..(end - offset) as usize);
-        Ok(Some((
-            revision,
-            self.engine
-                .decode_row(*segment.id, start, revision, &block)?,
-        )))
+        let block = &rows[(start - offset) as usize..(end - offset) as usize];
+        let room = &mut BytesMut::new();
+        let record = self
+            .engine
+            .decode_row(*segment.id, start, revision, block, room)?;
+        Ok(Some((revision, record)))
     }
 
     /// The next row's record without its value.

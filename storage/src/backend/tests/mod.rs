@@ -6,6 +6,7 @@ mod encryption;
 mod filling;
 mod memory;
 mod pieces;
+mod reading;
 mod reclaiming;
 mod repair;
 mod replacing;
@@ -14,7 +15,7 @@ mod tombstones;
 
 use super::*;
 use crate::memory_store::MemoryStore;
-use crate::types::{LogPosition, Revision};
+use crate::types::{LogPosition, Revision, Row};
 use std::{collections::BTreeMap, path::PathBuf};
 
 pub(super) const T1: TenantId = TenantId(1);
@@ -245,13 +246,13 @@ fn several_rows_of_one_transaction_are_stored_and_read_together() {
 
         let mut asked = all.clone();
         asked.insert(1, rev(500));
-        let mut out = vec![None];
-        store.get_many(T1, &asked, &mut out).unwrap();
         let expected: Vec<Option<Row>> = asked
             .iter()
             .map(|r| (r.main < 20).then(|| sub(r.main, r.sub)))
             .collect();
-        assert_eq!(out, expected);
+        for caching in [Caching::Bypass, Caching::Use] {
+            assert_eq!(read_many(&store, &asked, caching), expected);
+        }
     }
 }
 
@@ -339,4 +340,15 @@ fn a_small_cache_can_hold_a_large_value() {
         let generation = store.staged.generation();
         assert_eq!(store.cache.get(generation, T1, rev(2)), Some(large));
     }
+}
+
+/// One element for each revision.
+fn read_many(store: &Store, revisions: &[Revision], caching: Caching) -> Vec<Option<Row>> {
+    let mut rows = vec![None; revisions.len()];
+    let read = store.read(T1, revisions, caching, |at, row| {
+        assert_eq!(rows[at].replace(row), None);
+        Ok::<_, ReadError>(())
+    });
+    read.unwrap();
+    rows
 }

@@ -381,7 +381,6 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
                 let (store, min_tag, max_tag, done, revisions) =
                     (&store, &min_tag, &max_tag, &done, &revisions);
                 scope.spawn(move || {
-                    let mut out = Vec::new();
                     for round in reader.. {
                         if done.load(Ordering::Acquire) {
                             break;
@@ -389,8 +388,8 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
                         let low = min_tag.load(Ordering::Acquire);
                         let (rows, case): (Vec<Row>, _) = match round % 4 {
                             0 => {
-                                store.get_many(T1, revisions, &mut out).unwrap();
-                                (out.drain(..).flatten().collect(), "get_many")
+                                let rows = read_many(store, revisions, Caching::Use);
+                                (rows.into_iter().flatten().collect(), "read")
                             }
                             1 => {
                                 let scan = store.scan(T1, rev(0), i64::MAX);

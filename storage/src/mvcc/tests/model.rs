@@ -93,6 +93,39 @@ impl Model {
         kept
     }
 
+    /// Compares the changes from `from` on: of each span, and of all together, which may overlap.
+    fn compare_changes(&self, view: View<'_>, spans: &[Span], from: i64) {
+        let through = (from + 8).min(self.revision);
+        for spans in spans.chunks(1).chain([spans]) {
+            let is_inside = |key: &[u8]| spans.iter().any(|span| span.contains(key));
+            let keys = self.keys.iter().filter(|(key, _)| is_inside(key));
+            let is_changed =
+                |versions: &&Vec<(Revision, _)>| versions.last().unwrap().0.main >= from;
+            let changed = Vec::from_iter(keys.map(|(_, versions)| versions).filter(is_changed));
+            let borrowed = Vec::from_iter(spans.iter().map(Span::borrow));
+            let Some(changes) = view.changes(&borrowed, from, through) else {
+                assert!(changed.len() > 20);
+                continue;
+            };
+            assert!(changes.through == through || changes.revisions.len() >= 5);
+            let all = changed.into_iter().flatten().map(|(revision, _)| *revision);
+            let mut expected =
+                Vec::from_iter(all.filter(|it| (from..=changes.through).contains(&it.main)));
+            expected.sort();
+            // A change may be pruned if its key has another in the compacted transaction.
+            let is_compared = |it: &&Revision| it.main > self.compacted;
+            assert_eq!(
+                Vec::from_iter(changes.revisions.iter().filter(is_compared)),
+                Vec::from_iter(expected.iter().filter(is_compared)),
+                "changes of {spans:?} from {from}"
+            );
+            let kept = self.kept(from).into_iter();
+            for (_, revision, _) in kept.filter(|it| it.1.main == from && is_inside(&it.0)) {
+                assert!(changes.revisions.contains(&revision));
+            }
+        }
+    }
+
     /// Compares all results at every readable revision.
     pub(super) fn compare(&self, view: View<'_>, spans: &[Span]) {
         assert_eq!(
@@ -131,6 +164,7 @@ impl Model {
                 .map(|item| (item.key.to_vec(), item.revision, item.tombstone))
                 .collect();
             assert_eq!(versions, self.kept(at), "history until {at}");
+            self.compare_changes(view, spans, at);
         }
         assert_eq!(view.get(b"never written"), None);
         assert_eq!(

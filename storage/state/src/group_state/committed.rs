@@ -2,21 +2,21 @@
 //! applied.
 
 use crate::group_state::Tenants;
-use crate::kv::read::{ResponseLimit, Rows};
+use crate::kv::read::{ResponseLimit, Rows, span};
 use crate::kv::txn;
 use crate::request::response::Refusal;
 use crate::tenant_registry::TenantLimit;
 use crate::tenant_state::Tenant;
 use crate::watch::{History, may_watch};
 use holdfast_auth::{Caller, Denied, KeyRange};
+use holdfast_storage::backend::Caching;
+use holdfast_storage::mvcc::Changes;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum rows that are read before they are counted.
-const ROWS_AT_ONCE: usize = 64;
-/// Maximum bytes that are read before they are counted, not including the last row.
-const BYTES_AT_ONCE: usize = 256 << 10;
+/// A read of more rows leaves the cache to others. Clients repeat short lists often.
+const CACHED_ROWS_MAX: usize = 512;
 
 /// Rows of applied entries.
 pub(crate) struct CommittedRows<'a> {
@@ -27,12 +27,41 @@ pub(crate) struct CommittedRows<'a> {
 
 impl Rows for CommittedRows<'_> {
     fn fetch(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
+        if let [revision] = revisions {
+            let rows = vec![self.row(*revision)?];
+            return self.limit.take(&rows).map(|()| rows);
+        }
+        // Both grow as rows are counted, so a refused read takes no more memory than its limit.
         let mut rows = Vec::with_capacity(revisions.len());
-        while rows.len() < revisions.len() {
-            let rest = &revisions[rows.len()..];
-            let mut found = self.read(&rest[..rest.len().min(ROWS_AT_ONCE)])?;
-            self.limit.take(&found)?;
-            rows.append(&mut found);
+        let mut positions = Vec::with_capacity(revisions.len());
+        let mut add = |positions: &mut Vec<usize>, position, row| {
+            self.limit.take_of(&row, rows.len(), revisions.len())?;
+            rows.push(row);
+            positions.push(position);
+            Ok::<_, Refusal>(())
+        };
+        let caching = match revisions.len() <= CACHED_ROWS_MAX {
+            true => Caching::Use,
+            false => Caching::Bypass,
+        };
+        let store = &self.tenants.store;
+        store.read(self.tenant, revisions, caching, |position, row| {
+            add(&mut positions, position, row)
+        })?;
+        if positions.len() < revisions.len() {
+            // The index has the rows of the current entry before the store does.
+            let mut is_read = vec![false; revisions.len()];
+            positions.iter().for_each(|at| is_read[*at] = true);
+            for position in (0..revisions.len()).filter(|at| !is_read[*at]) {
+                add(&mut positions, position, self.row(revisions[position])?)?;
+            }
+        }
+        for at in 0..rows.len() {
+            while positions[at] != at {
+                let target = positions[at];
+                rows.swap(at, target);
+                positions.swap(at, target);
+            }
         }
         Ok(rows)
     }
@@ -43,27 +72,9 @@ impl Rows for CommittedRows<'_> {
 }
 
 impl CommittedRows<'_> {
-    /// Reads the rows of a prefix of `revisions`: at least one, and about [`BYTES_AT_ONCE`] at
-    /// most.
-    fn read(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
-        let store = &self.tenants.store;
-        if let [revision] = revisions {
-            let row = self.tenants.row(self.tenant, *revision)?;
-            let missing = || Refusal::Storage(txn::missing(*revision));
-            return Ok(vec![row.ok_or_else(missing)?]);
-        }
-        let mut found = Vec::new();
-        store.get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)?;
-        // The index has these rows before the store does. They are readable once the current entry
-        // is applied.
-        for (row, revision) in found
-            .iter_mut()
-            .zip(revisions)
-            .filter(|(row, _)| row.is_none())
-        {
-            *row = self.read(&[*revision])?.pop();
-        }
-        Ok(found.into_iter().flatten().collect())
+    fn row(&self, revision: Revision) -> Result<Row, Refusal> {
+        let row = self.tenants.row(self.tenant, revision)?;
+        row.ok_or_else(|| Refusal::Storage(txn::missing(revision)))
     }
 }
 
@@ -112,6 +123,24 @@ impl History for Tenants {
             }
         }
         Ok(())
+    }
+
+    fn changes(
+        &self,
+        tenant: TenantId,
+        keys: &[&KeyRange],
+        from: i64,
+        through: i64,
+    ) -> Option<Changes> {
+        let state = self.get(tenant)?;
+        // Index and store must belong together, as for a scan.
+        let _guard = self.applying.read();
+        state.quarantine.check().ok()?;
+        // The watches of other tenants must not wait for a long command of this one.
+        let snapshot = state.index.try_read()?.loaded()?.snapshot();
+        let spans = Vec::from_iter(keys.iter().map(|keys| span(keys)));
+        let view = Some(snapshot.view()).filter(|view| view.revision() >= through)?;
+        view.changes(&spans, from, through)
     }
 
     fn before(&self, tenant: TenantId, key: &[u8], main: i64) -> Result<Option<Row>, Refusal> {

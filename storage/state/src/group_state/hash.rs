@@ -89,9 +89,8 @@ impl Tenants {
 
 /// Whether the hash covers a row at or below the compacted revision.
 fn is_kept(view: View<'_>, row: &Row, until: i64, has_no_keys: bool) -> bool {
-    let newest_at = |at: i64| {
-        view.get_at(&row.key, at)
-            .is_some_and(|version| version.modified == row.revision)
-    };
-    newest_at(view.compacted()) && (has_no_keys || newest_at(until))
+    // A row that is the newest of its key at `until` was so at the compacted revision, too.
+    let at = if has_no_keys { view.compacted() } else { until };
+    view.get_at(&row.key, at)
+        .is_some_and(|version| version.modified == row.revision)
 }

@@ -121,8 +121,8 @@ impl TxnExecution<'_, '_> {
             revisions.drain(..rows.len());
             self.deferred_rows += revisions.len() as u64;
             if self.deferred_rows > DEFERRED_ROWS_MAX {
-                let limit = RESPONSE_BYTES_MAX;
-                return Err(Refusal::ResponseTooLarge { limit });
+                let (limit, expected) = (RESPONSE_BYTES_MAX, u64::MAX);
+                return Err(Refusal::ResponseTooLarge { limit, expected });
             }
             let step = self.step;
             self.deferred.push(DeferredRows { step, revisions });

@@ -9,7 +9,7 @@ use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::{KeySpan, Version, View};
 use holdfast_storage::{Revision, Row};
 use std::cell::Cell;
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 
 /// The source of rows.
 pub(crate) trait Rows {
@@ -49,11 +49,25 @@ impl ResponseLimit {
         Ok(())
     }
 
+    /// Counts the row that follows `earlier` others in a read of `all` rows.
+    pub(crate) fn take_of(&self, row: &Row, earlier: usize, all: usize) -> Result<(), Refusal> {
+        self.take(std::slice::from_ref(row))
+            .map_err(|refusal| match refusal {
+                Refusal::ResponseTooLarge { limit, expected } => Refusal::ResponseTooLarge {
+                    limit,
+                    expected: (expected / (earlier as u64 + 1)).saturating_mul(all as u64),
+                },
+                other => other,
+            })
+    }
+
     /// Counts rows that were made from the index alone.
     pub(crate) fn take_bytes(&self, bytes: u64) -> Result<(), Refusal> {
-        let left = self.left.get().checked_sub(bytes);
-        self.left
-            .set(left.ok_or(Refusal::ResponseTooLarge { limit: self.limit })?);
+        let Some(left) = self.left.get().checked_sub(bytes) else {
+            let (limit, expected) = (self.limit, self.taken().1.saturating_add(bytes));
+            return Err(Refusal::ResponseTooLarge { limit, expected });
+        };
+        self.left.set(left);
         Ok(())
     }
 }
@@ -274,12 +288,14 @@ fn select_page(
                     .map(|(key, _)| ROW_OVERHEAD_BYTES + key.len() as u64)
                     .sum(),
             )?;
-            SelectedRows::FromIndex(
-                found
-                    .iter()
-                    .map(|(key, version)| row_from_index(key, version))
-                    .collect(),
-            )
+            let keys = Vec::from_iter(found.iter().map(|(key, _)| *key));
+            let keys = Bytes::from(keys.concat());
+            let mut end = 0;
+            let rows = found.iter().map(|(key, version)| {
+                end += key.len();
+                row_from_index(keys.slice(end - key.len()..end), version)
+            });
+            SelectedRows::FromIndex(rows.collect())
         }
         None => SelectedRows::Rows(found.iter().map(|(_, version)| version.modified).collect()),
     };
@@ -302,7 +318,7 @@ fn select_point(view: View<'_>, range: &Range, key: &[u8], at: i64, selection: &
     {
         // etcd also takes keys alone from its index, but not if the order depends on the value.
         selection.found = if range.keys_only && !needs_rows(range) {
-            SelectedRows::FromIndex(vec![row_from_index(key, &version)])
+            SelectedRows::FromIndex(vec![row_from_index(Bytes::copy_from_slice(key), &version)])
         } else {
             SelectedRows::Rows(vec![version.modified])
         };
@@ -310,10 +326,10 @@ fn select_point(view: View<'_>, range: &Range, key: &[u8], at: i64, selection: &
 }
 
 /// A key-value from the index alone. The lease is left out, as in etcd 3.7.
-fn row_from_index(key: &[u8], version: &Version) -> Row {
+fn row_from_index(key: Bytes, version: &Version) -> Row {
     Row {
         revision: version.modified,
-        key: Bytes::copy_from_slice(key),
+        key,
         value: Bytes::new(),
         create_revision: version.create_revision,
         version: version.version,
@@ -346,9 +362,20 @@ fn sort(
             let revisions: Vec<Revision> =
                 found.iter().map(|(_, version)| version.modified).collect();
             let mut values = rows.fetch(&revisions)?;
-            values.sort_by(|a, b| direct(a.value.cmp(&b.value)));
+            match descending {
+                true => values.sort_by_cached_key(|row| Reverse(sort_key(&row.value))),
+                false => values.sort_by_cached_key(|row| sort_key(&row.value)),
+            }
             return Ok(Some(values));
         }
     }
     Ok(None)
+}
+
+/// Orders like the value. Its beginning decides most comparisons without a further access to memory.
+fn sort_key(value: &Bytes) -> (u64, Bytes) {
+    let mut first = [0; 8];
+    let length = value.len().min(first.len());
+    first[..length].copy_from_slice(&value[..length]);
+    (u64::from_be_bytes(first), value.clone())
 }

@@ -107,7 +107,7 @@ fn satisfies<T: Ord>(relation: Relation, found: &T, operand: &T) -> bool {
 /// have their own limit.
 pub(crate) fn as_values_too_large(refusal: Refusal) -> Refusal {
     match refusal {
-        Refusal::ResponseTooLarge { limit } => Refusal::ValuesTooLarge { limit },
+        Refusal::ResponseTooLarge { limit, .. } => Refusal::ValuesTooLarge { limit },
         refusal => refusal,
     }
 }

@@ -262,6 +262,8 @@ pub enum Refusal {
     ResponseTooLarge {
         /// The limit in bytes.
         limit: u64,
+        /// The size of the whole response, if the rows that were not read are like the others.
+        expected: u64,
     },
     /// The command was executed, but its response would exceed the size limit.
     #[error("etcdserver: the request was executed, but its response exceeds {limit} bytes")]

@@ -255,6 +255,10 @@ impl TenantIndex {
         self.index.read()
     }
 
+    pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, Index>> {
+        self.index.try_read()
+    }
+
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Index> {
         self.index.write()
     }

@@ -31,6 +31,7 @@ use crate::request::response::Refusal;
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_runtime::shares::Account;
+use holdfast_storage::mvcc::Changes;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
 
@@ -196,6 +197,16 @@ pub trait History: Send + Sync {
         through: i64,
         visit: &mut dyn FnMut(Row) -> bool,
     ) -> Result<(), String>;
+    /// The first changes of these keys, if the index finds them quickly.
+    fn changes(
+        &self,
+        _tenant: TenantId,
+        _keys: &[&KeyRange],
+        _from: i64,
+        _through: i64,
+    ) -> Option<Changes> {
+        None
+    }
     /// The row of `key` before revision `main`, unless it is deleted, compacted or was never there.
     ///
     /// # Errors

@@ -160,8 +160,7 @@ impl Node {
         }
         if !self.undropped.contains(&id) && !dropped.is_empty() {
             let store = self.machine().tenants().store().clone();
-            let mut rows = Vec::new();
-            store.get_many(id, &dropped, &mut rows).unwrap();
+            let rows = Vec::from_iter(dropped.iter().map(|at| store.get(id, *at).unwrap()));
             assert!(
                 rows.iter().all(Option::is_some),
                 "a pruned row was not there"

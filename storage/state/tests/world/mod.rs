@@ -279,10 +279,8 @@ impl World {
         loop {
             let (dropped, done) = self.tenant.index.prune(5);
             let store = self.applier.tenants.store().clone();
-            let mut rows = Vec::new();
-            store
-                .get_many(TenantId::DEFAULT, &dropped, &mut rows)
-                .unwrap();
+            let read = |at: &_| store.get(TenantId::DEFAULT, *at).unwrap();
+            let rows = Vec::from_iter(dropped.iter().map(read));
             let bytes = rows.iter().flatten().collect();
             let tenant = self.tenant.clone();
             self.machine().drop_rows(&tenant, dropped, bytes);
