@@ -393,3 +393,46 @@ async fn a_watch_that_resumes_after_a_restart_misses_no_event() {
     let missing = &expected[last as usize - 1..];
     assert_eq!(texts(&watch.events(missing.len()).await), missing);
 }
+
+/// Such watches find their changes by the index, and with more keys by a scan.
+#[tokio::test]
+async fn watches_of_few_keys_get_their_events_from_a_long_history() {
+    use holdfast_harness::wire::{del, in_groups};
+    let server = Server::start();
+    let raw = server.raw().await;
+    let mut history = Vec::new();
+    for round in 0..40 {
+        futures::future::join_all((0..60).map(|_| raw.put(put("noise", "")))).await;
+        let key = format!("few/{}", round % 3);
+        if round % 4 == 3 {
+            let at = raw.delete(del(&key)).await.unwrap().header.unwrap();
+            history.push((key, at.revision));
+        } else {
+            let at = raw.put(put(&key, "v")).await.unwrap().header.unwrap();
+            history.push((key, at.revision));
+        }
+        let many = Vec::from_iter((0..30).map(|at| format!("many/{round:02}/{at:02}")));
+        let written = raw.txn(in_groups(many.iter().map(|key| put(key, ""))));
+        let at = written.await.unwrap().header.unwrap();
+        history.extend(many.into_iter().map(|key| (key, at.revision)));
+    }
+    // The second start is the compacted revision, and that of a deletion.
+    for start_revision in [1, history[3 * 31].1] {
+        raw.compact_physically(start_revision).await.unwrap();
+        for prefix in ["few/0", "few/", "many/3", "many/"] {
+            let request = pb::WatchCreateRequest {
+                start_revision,
+                ..watch_prefix(prefix)
+            };
+            let (mut watch, _) = RawWatch::on(&raw, request).await;
+            let mut expected = history.clone();
+            expected.retain(|(key, at)| key.starts_with(prefix) && *at >= start_revision);
+            let events = watch.events(expected.len()).await.into_iter();
+            let found = events.filter_map(|event| event.kv).map(|kv| {
+                let key = String::from_utf8(kv.key.to_vec()).unwrap();
+                (key, kv.mod_revision)
+            });
+            assert_eq!(Vec::from_iter(found), expected, "{prefix}");
+        }
+    }
+}

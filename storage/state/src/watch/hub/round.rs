@@ -9,6 +9,7 @@ use crate::watch::intervals::Intervals;
 use crate::watch::{WatchRequest, memory_of_event};
 use bytes::Bytes;
 use holdfast_storage::Row;
+use holdfast_storage::mvcc::Changes;
 use std::ops::ControlFlow;
 
 /// Maximum distinct revisions in one response (etcd's limit).
@@ -20,6 +21,8 @@ const BYTES_MAX: usize = 2 << 20;
 const ROUND_BYTES: usize = 8 * BYTES_MAX;
 /// No further revision is read after this many matches of a row with a watch: some milliseconds.
 const VISITS_MAX: u64 = 1 << 18;
+/// What a search for changes in the index counts for.
+const SEARCH_VISITS: u64 = 1 << 12;
 
 /// What a round has found for a watch.
 pub(super) enum Outcome {
@@ -166,6 +169,18 @@ impl<'a> Reader<'a> {
         }
         // A scan begins by sorting all staged rows of its range, however few of them are read.
         let near = readable.min(from.saturating_add(REVISIONS_MAX - 1));
+        if near < readable {
+            let keys = Vec::from_iter(self.responses.iter().map(|it| &it.request.keys));
+            let changes = self
+                .shard
+                .history
+                .changes(self.shard.tenant, &keys, from, readable);
+            self.visits += SEARCH_VISITS;
+            // Where the changes are dense, a scan gets as far, and is cheaper.
+            if let Some(changes) = changes.filter(|changes| changes.through > near) {
+                return self.read_changes(changes);
+            }
+        }
         let through = self.scan(from, near)?;
         // After an import, any number of revisions may have no rows.
         if self.rows == 0 && near < readable {
@@ -179,20 +194,40 @@ impl<'a> Reader<'a> {
         shard
             .history
             .scan(shard.tenant, from, through, &mut |row| {
-                if row.revision.main != self.main {
-                    if self.is_full() {
-                        through = self.main;
-                        return false;
-                    }
-                    (self.main, self.revisions) = (row.revision.main, self.revisions + 1);
-                }
-                self.add(&row);
-                if self.bytes > ROUND_BYTES {
-                    self.postpone_half();
-                }
-                self.open_count > 0
+                self.visit(&row, &mut through)
             })?;
         Ok(through)
+    }
+
+    fn read_changes(&mut self, changes: Changes) -> Result<i64, String> {
+        let (history, tenant) = (&self.shard.history, self.shard.tenant);
+        let mut through = changes.through;
+        for revision in changes.revisions {
+            match history.row(tenant, revision).map_err(|it| it.to_string())? {
+                Some(row) if self.visit(&row, &mut through) => {}
+                Some(_) => break,
+                // The watches that need this row end after the round.
+                None if revision.main < history.compacted(tenant) => {}
+                None => return Err(format!("a row of revision {} is missing", revision.main)),
+            }
+        }
+        Ok(through)
+    }
+
+    /// Returns whether the round goes on. If it ends before this row, `through` is lowered.
+    fn visit(&mut self, row: &Row, through: &mut i64) -> bool {
+        if row.revision.main != self.main {
+            if self.is_full() {
+                *through = self.main;
+                return false;
+            }
+            (self.main, self.revisions) = (row.revision.main, self.revisions + 1);
+        }
+        self.add(row);
+        if self.bytes > ROUND_BYTES {
+            self.postpone_half();
+        }
+        self.open_count > 0
     }
 
     fn is_full(&self) -> bool {
