@@ -113,7 +113,7 @@ pub enum RenewalError {
 /// A renewal of leases. A ReadIndex round is required before [`Renewal::begin`] and before
 /// [`Renewal::finish`]. The first one ensures that the tenant's committed commands, and thus all
 /// lease grants, are applied. The second one ensures that no other leader took over before the
-/// renewal.
+/// renewal. Usually one round does both: see [`Renewal::repeats`].
 #[derive(Debug)]
 pub struct Renewal {
     term: u64,
@@ -171,6 +171,15 @@ impl Renewal {
             renewal.expired.clear();
         }
         Ok(renewal)
+    }
+
+    /// Whether `earlier`, which began before the first round, had the same result and left nothing
+    /// to do. That round has then confirmed it, and no second one is needed.
+    pub fn repeats(&self, earlier: &Renewal) -> bool {
+        let is_complete = |it: &Renewal| it.cleared.is_empty() && it.expired.is_empty();
+        (self.term, &self.ttls) == (earlier.term, &earlier.ttls)
+            && is_complete(self)
+            && is_complete(earlier)
     }
 
     /// The term in which this member renewed the leases as leader.

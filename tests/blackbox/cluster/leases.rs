@@ -378,3 +378,22 @@ async fn the_expiry_of_a_lease_does_not_end_the_next_lease_with_its_id() {
     raw.put(put_leased("lock", "successor", 7)).await.unwrap();
     assert_eq!(ttl(raw, 7).await.granted_ttl, 600);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_needs_one_round_between_the_members() {
+    holdfast_only!();
+    let (cluster, members) = start_three(ClusterOptions::new().steady().idle_neighbour());
+    let leader = cluster.leader().await;
+    members[leader].grant(grant(600, 1)).await.unwrap();
+    let rounds = async || {
+        cluster
+            .metric(leader, "holdfast_raft_read_rounds_total")
+            .await
+    };
+    let before = rounds().await;
+    for _ in 0..100 {
+        assert_eq!(members[leader].keep_alive(1).await.unwrap(), 600);
+    }
+    let rounds = rounds().await - before;
+    assert!((100.0..200.0).contains(&rounds), "{rounds}");
+}

@@ -319,8 +319,8 @@ pub(crate) struct PendingRenewal {
 
 /// The current step of a renewal.
 pub(crate) enum RenewalStep {
-    /// Waits until all committed entries are applied.
-    Begin,
+    /// Waits until all committed entries are applied, after a first attempt at this time.
+    Begin(Option<Renewal>, Micros),
     /// Waits until the renewal is in the log. The time is the start of the renewed lease.
     Record(Renewal, Micros),
     /// Waits for the confirmation that this member is still the leader.

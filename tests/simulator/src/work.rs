@@ -319,7 +319,9 @@ impl World {
     /// Starts the renewal of a lease on the leader.
     fn keep_alive(&self, process: &mut Process, lease: i64, request: u64) {
         let key = request as u32;
-        let step = RenewalStep::Begin;
+        let (status, now) = (process.replica.core.status(), process.clock());
+        let earlier = Renewal::begin(status, &process.tenant, &Caller::Server, &[lease], || now);
+        let step = RenewalStep::Begin(earlier.ok(), self.now);
         let renewing = PendingRenewal {
             lease,
             request,
@@ -328,6 +330,23 @@ impl World {
         process.renewals.insert(key, renewing);
         let ticket = process.ticket(TicketOwner::Renewal(key));
         process.replica.core.read(vec![ticket]);
+    }
+
+    fn finish_renewal(
+        &mut self,
+        process: &Process,
+        renewal: Renewal,
+        (lease, request): (i64, u64),
+        started_at: Micros,
+    ) {
+        let ttls = renewal.finish(process.replica.core.status(), &process.tenant);
+        if ttls.is_ok_and(|ttls| ttls[0] > 0) {
+            let mut oracle = self.oracle();
+            oracle.renewed(lease, started_at);
+            oracle.counters.keep_alives += 1;
+            drop(oracle);
+            self.end_request(request);
+        }
     }
 
     /// Continues a renewal after the read or proposal of its previous step. A failed renewal is
@@ -353,12 +372,16 @@ impl World {
             process.ticket(TicketOwner::Renewal(key)),
         );
         let step = match step {
-            RenewalStep::Begin => {
+            RenewalStep::Begin(earlier, started_at) => {
                 let caller = Caller::Server;
                 let renewal = Renewal::begin(&status, &process.tenant, &caller, &[lease], || now);
                 let Ok(renewal) = renewal else {
                     return process.forget(ticket);
                 };
+                if earlier.is_some_and(|earlier| renewal.repeats(&earlier)) {
+                    process.forget(ticket);
+                    return self.finish_renewal(process, renewal, (lease, request), started_at);
+                }
                 match renewal.checkpoint_reset() {
                     Some(command) => {
                         let (term, data) = (renewal.term(), server_command(&command));
@@ -380,17 +403,7 @@ impl World {
             }
             RenewalStep::Finish(renewal, started_at) => {
                 process.forget(ticket);
-                if renewal
-                    .finish(&status, &process.tenant)
-                    .is_ok_and(|ttls| ttls[0] > 0)
-                {
-                    let mut oracle = self.oracle();
-                    oracle.renewed(lease, started_at);
-                    oracle.counters.keep_alives += 1;
-                    drop(oracle);
-                    self.end_request(request);
-                }
-                return;
+                return self.finish_renewal(process, renewal, (lease, request), started_at);
             }
         };
         let renewing = PendingRenewal {

@@ -2,7 +2,7 @@
 //!
 //! A renewal lies between two linearizable reads. The first applies earlier grants and revocations.
 //! The second confirms that this member still leads: a deposed leader must not promise a TTL that
-//! its successor does not know.
+//! its successor does not know. One read does both if a renewal before it and one after it agree.
 
 use crate::Node;
 use crate::raft::errors;
@@ -31,29 +31,38 @@ pub async fn renew_leases(
     caller: &Caller,
     leases: &[i64],
 ) -> Result<Vec<i64>, Status> {
-    let readable = async || {
-        let readable = node.linearizable(tenant).await;
-        readable.map_err(|error| errors::propose_error_status(node, error))?;
+    let may_renew = || {
         let checked = tenant.serving.check(RequestKind::LinearizableRead);
         checked
             .and(tenant.quarantine.check())
             .map_err(|error| status::refused(&error))
     };
-    readable().await?;
-    if node.state.tenants.has_removed_ca(tenant.id, caller) {
-        return Err(status::denied(Denied::Revoked));
-    }
+    let failed = |error| errors::propose_error_status(node, error);
     let now = || node.state.clock.now();
-    let renewed_at = now();
-    let renewal =
-        Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(renewal_status)?;
+    let begin = || {
+        may_renew()?;
+        if node.state.tenants.has_removed_ca(tenant.id, caller) {
+            return Err(status::denied(Denied::Revoked));
+        }
+        Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(renewal_status)
+    };
+    // A withdrawal of the permission may wait in the tenant's backlog.
+    node.wait_until_applied(tenant).await.map_err(failed)?;
+    let earlier = begin();
+    node.linearizable(tenant).await.map_err(failed)?;
+    let (renewed_at, renewal) = (now(), begin()?);
+    if earlier.is_ok_and(|earlier| renewal.repeats(&earlier)) {
+        return renewal
+            .finish(&node.raft.status, tenant)
+            .map_err(renewal_status);
+    }
     // A checkpointed remaining TTL must be reset in the log, or the next leader would use it.
     if let Some(command) = renewal.checkpoint_reset() {
         drop(node.state.lease_expiry.round.read().await);
         node.raft
             .propose_in_term(renewal.term(), tenant.id, &command)
             .await
-            .map_err(|error| errors::propose_error_status(node, error))?;
+            .map_err(failed)?;
     }
     if !renewal.expired().is_empty() {
         node.state
@@ -61,7 +70,8 @@ pub async fn renew_leases(
             .wait(&node.raft.status, tenant, renewal.expired())
             .await;
     }
-    readable().await?;
+    node.linearizable(tenant).await.map_err(failed)?;
+    may_renew()?;
     let ttls = renewal
         .finish(&node.raft.status, tenant)
         .map_err(renewal_status)?;

@@ -26,8 +26,8 @@ use std::time::{Duration, Instant};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
 
-/// Maximum number of leases renewed as a batch. Each batch needs two quorum round trips, regardless
-/// of its size.
+/// Maximum number of leases renewed as a batch. Each batch needs a quorum round trip, regardless of
+/// its size.
 const RENEWAL_BATCH_MAX: usize = 1_000;
 
 /// Requests that are decoded before other tasks run.
