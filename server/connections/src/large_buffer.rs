@@ -1,10 +1,12 @@
-//! Frees large buffers on another thread, so that no worker is blocked. The allocator returns such
-//! a buffer to the kernel at once, which takes a millisecond for every 8 MiB.
+//! Buffers for responses. The allocator returns large ones to the kernel at once, so each gets fresh
+//! pages. Those are huge pages if the kernel has any, which saves most page faults. They are freed
+//! on another thread, because that can take a millisecond for every 8 MiB.
 
 use bytes::Bytes;
+use memmap2::{Advice, MmapMut};
 use std::thread;
 
-/// jemalloc's `oversize_threshold`. Its background thread takes care of smaller buffers.
+/// jemalloc's `oversize_threshold`. It uses smaller buffers again.
 const LARGE_BYTES: usize = 8 << 20;
 
 /// A value that is dropped on a thread of its own.
@@ -25,12 +27,24 @@ impl<T: Send> Drop for DropOnOwnThread<T> {
     }
 }
 
-/// Converts a buffer without copying it.
-pub(crate) fn into_bytes<T: AsRef<[u8]> + Into<Bytes> + Send + 'static>(buffer: T) -> Bytes {
-    match buffer.as_ref().len() < LARGE_BYTES {
-        true => buffer.into(),
-        false => Bytes::from_owner(DropOnOwnThread(Some(buffer))),
+/// A buffer of this length, as `fill` leaves it.
+pub(crate) fn filled(length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
+    if length >= LARGE_BYTES
+        && let Ok(mut pages) = MmapMut::map_anon(length)
+    {
+        // Ordinary pages work, too.
+        let _ = pages.advise(Advice::HugePage);
+        fill(&mut pages);
+        return Bytes::from_owner(DropOnOwnThread(Some(pages)));
     }
+    #[expect(
+        clippy::slow_vector_initialization,
+        reason = "jemalloc zeroes long buffers by taking fresh pages from the kernel"
+    )]
+    let mut buffer = Vec::with_capacity(length);
+    buffer.resize(length, 0);
+    fill(&mut buffer);
+    buffer.into()
 }
 
 #[cfg(test)]
@@ -39,35 +53,25 @@ mod tests {
     use std::sync::mpsc;
 
     /// Reports the thread that drops it.
-    struct Probe(Vec<u8>, mpsc::Sender<thread::ThreadId>);
-
-    impl AsRef<[u8]> for Probe {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-
-    impl From<Probe> for Bytes {
-        fn from(probe: Probe) -> Bytes {
-            Bytes::from_owner(probe)
-        }
-    }
+    struct Probe(mpsc::Sender<thread::ThreadId>);
 
     impl Drop for Probe {
         fn drop(&mut self) {
-            self.1.send(thread::current().id()).unwrap();
+            self.0.send(thread::current().id()).unwrap();
         }
     }
 
     #[test]
-    fn only_large_buffers_are_freed_on_another_thread() {
-        for (length, is_elsewhere) in [(LARGE_BYTES - 1, false), (LARGE_BYTES, true)] {
-            let (sender, dropped) = mpsc::channel();
-            assert_eq!(into_bytes(Probe(vec![0; length], sender)).len(), length);
-            assert_eq!(
-                dropped.recv().unwrap() != thread::current().id(),
-                is_elsewhere
-            );
+    fn a_value_is_dropped_on_another_thread() {
+        let (sender, dropped) = mpsc::channel();
+        drop(DropOnOwnThread(Some(Probe(sender))));
+        assert_ne!(dropped.recv().unwrap(), thread::current().id());
+    }
+
+    #[test]
+    fn a_buffer_of_any_length_has_what_was_written() {
+        for length in [0, LARGE_BYTES - 1, LARGE_BYTES + 1] {
+            assert_eq!(filled(length, |it| it.fill(7)), vec![7; length]);
         }
     }
 }

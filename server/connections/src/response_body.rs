@@ -65,13 +65,12 @@ impl<T: Message> EncodedResponse<T> {
     /// Encodes a response. Encode a large one outside the async runtime, because it takes long.
     pub fn new(response: T) -> EncodedResponse<T> {
         let length = response.encoded_len();
-        // Short writes to a `Vec` are cheaper than to a `BytesMut`. It is not zeroed first: for a
-        // large one, the allocator would take fresh pages from the kernel.
-        let mut message = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
-        put_prefix(&mut message, length);
-        response.encode_raw(&mut message);
+        let message = large_buffer::filled(GRPC_PREFIX_BYTES + length, |mut buffer| {
+            put_prefix(&mut buffer, length);
+            response.encode_raw(&mut buffer);
+        });
         EncodedResponse {
-            message: large_buffer::into_bytes(message),
+            message,
             reservation: None,
             pending: None,
             message_type: PhantomData,
@@ -422,9 +421,9 @@ const BATCH_BYTES: usize = 32 << 10;
 /// After a longer frame, a stream does not keep its buffer: the charge for an idle stream is small.
 const KEPT_BUFFER_BYTES: usize = 4 << 10;
 
-/// Encodes a message after the current content of the buffer. Long fields need not be copied: the
+/// Encodes a message of a length after the current content of the buffer. Long fields need not be copied: the
 /// buffer's content moves to the parts first, then the field follows as a part.
-type EncodeFn<T> = fn(T, &mut BytesMut, &mut VecDeque<Bytes>);
+type EncodeFn<T> = fn(T, usize, &mut BytesMut, &mut VecDeque<Bytes>);
 
 /// The response body of a server-streaming call.
 struct MessageStream<S, T> {
@@ -448,8 +447,9 @@ where
     T: Message + 'static,
     S: Stream<Item = Result<T, Status>> + Send + Unpin + 'static,
 {
-    message_stream_in_parts(responses, |response: T, buffer, _| {
-        response.encode_raw(buffer)
+    message_stream_in_parts(responses, |response: T, length, buffer, _| {
+        buffer.reserve(length);
+        response.encode_raw(buffer);
     })
 }
 
@@ -507,7 +507,7 @@ where
                     this.buffer
                         .reserve(GRPC_PREFIX_BYTES + length.min(BATCH_BYTES));
                     put_prefix(&mut this.buffer, length);
-                    (this.encode)(response, &mut this.buffer, &mut this.parts);
+                    (this.encode)(response, length, &mut this.buffer, &mut this.parts);
                     // Even a short message may have taken long, because polling a stream also
                     // handles its requests.
                     this.has_used_turn = crate::scheduler::is_turn_over();

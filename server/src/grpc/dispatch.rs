@@ -301,8 +301,11 @@ pub(crate) fn serve(
                 read_stream(request, &request_memory, max_bytes),
                 WatchService::watch
             );
-            let encode = WatchResponse::encode_parts;
-            let body = responses.map(|responses| message_stream_in_parts(responses, encode));
+            let body = responses.map(|responses| {
+                message_stream_in_parts(responses, |response: WatchResponse, _, buffer, parts| {
+                    response.encode_parts(buffer, parts);
+                })
+            });
             ResponseBody::stream(memory, body)
         }),
     }

@@ -10,6 +10,7 @@ use crate::calls::file_stream::{self, FileStreamSender, QUEUED_MESSAGES};
 use crate::calls::stream::{ResponseStream, StreamGuard};
 use crate::calls::tasks::off_runtime;
 use crate::grpc::requirements::check_duty;
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use holdfast_auth::Duty;
 use holdfast_backup::file::encryption::KeySet;
@@ -23,7 +24,6 @@ use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
-use sha2::{Digest, Sha256};
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -305,13 +305,13 @@ fn write(
         pieces,
         wait_budget: Some((started_at.elapsed() * CLIENT_WAIT_FACTOR).min(CLIENT_WAIT_MAX)),
         spill_file,
-        hash: Sha256::new(),
+        hash: digest::Context::new(&digest::SHA256),
         yielder: CpuYielder::default(),
     };
     layout.write(&mut out).map_err(failed)?;
     Ok((
         out.spill_file.into_file(),
-        Bytes::copy_from_slice(&out.hash.finalize()),
+        Bytes::copy_from_slice(out.hash.finish().as_ref()),
     ))
 }
 
@@ -321,7 +321,7 @@ struct SpillingWriter<'a> {
     /// How much longer the writer may wait for the client. `None` once it spills to the file.
     wait_budget: Option<Duration>,
     spill_file: SpareFile<'a>,
-    hash: Sha256,
+    hash: digest::Context,
     yielder: CpuYielder,
 }
 

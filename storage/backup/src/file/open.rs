@@ -4,9 +4,9 @@ use crate::file::bolt::{Database, ReadAt};
 use crate::file::metadata::DatabaseMetadata;
 use crate::file::rows::{FileRows, RowReader, kept_rows};
 use crate::file::{BackupError, Progress, buckets, etcd_directory};
+use aws_lc_rs::digest;
 use holdfast_state::{RowCheck, TenantImage};
 use holdfast_storage::{TenantId, crc32c};
-use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -191,13 +191,14 @@ pub fn append_hash(file: &File) -> std::io::Result<()> {
 
 /// The SHA-256 of the first `end` bytes.
 pub(crate) fn sha256(source: &dyn ReadAt, end: u64) -> std::io::Result<[u8; HASH_BYTES as usize]> {
-    let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
+    let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), Vec::new());
     for at in (0..end).step_by(HASH_STEP_BYTES as usize) {
         buffer.resize(HASH_STEP_BYTES.min(end - at) as usize, 0);
         source.fill(&mut buffer, at)?;
         hash.update(&buffer);
     }
-    Ok(hash.finalize().into())
+    let hash = hash.finish();
+    Ok(std::array::from_fn(|at| hash.as_ref()[at]))
 }
 
 fn check_hash(source: &dyn ReadAt, length: u64) -> Result<(), BackupError> {
