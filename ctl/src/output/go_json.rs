@@ -111,7 +111,10 @@ pub(super) fn array<T>(items: &[T], out: &mut Vec<u8>, write: impl Fn(&T, &mut V
 }
 
 pub(super) fn bytes(value: &[u8], out: &mut Vec<u8>) {
-    string(&STANDARD.encode(value), out);
+    // No character of base64 needs an escape.
+    out.push(b'"');
+    out.extend_from_slice(STANDARD.encode(value).as_bytes());
+    out.push(b'"');
 }
 
 pub(super) fn string(value: &str, out: &mut Vec<u8>) {
