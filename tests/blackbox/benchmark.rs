@@ -73,6 +73,18 @@ fn all_scenarios_of_the_comparison_get_no_errors() {
 }
 
 #[test]
+#[ignore = "slow: runs a benchmark"]
+fn calls_through_each_interface_get_no_errors() {
+    holdfast_only!();
+    check(
+        bench()
+            .args(["breadth", "Put", "history of 100", "KeepAlive"])
+            .args(["command: put", "gateway: get", "--members=1", "--rounds=1"])
+            .args(["--tenants=1", "--seconds=0.1"]),
+    );
+}
+
+#[test]
 #[ignore = "needs etcd"]
 fn requests_with_delayed_syncs_and_links_get_no_errors() {
     holdfast_only!();

@@ -4,6 +4,7 @@
 //! binaries.
 
 mod arguments;
+mod breadth;
 mod chart;
 mod client;
 mod disk;
@@ -33,6 +34,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 enum Command {
     /// Measure throughput, latency, CPU time and memory, for one kind of request at a time
     Compare(compare::Arguments),
+    /// Time every kind of call, small and large, and sort the kinds by their ratio to etcd
+    Breadth(breadth::Arguments),
     /// Measure a busy client alone, and beside a quiet one that puts 20 small keys a second
     Neighbours(neighbours::Arguments),
     /// Measure single gets and puts, on an idle cluster and beside another tenant's puts
@@ -57,6 +60,7 @@ fn main() -> ExitCode {
     process::raise_file_limit();
     let passed = match Command::parse() {
         Command::Compare(arguments) => compare::run(&arguments),
+        Command::Breadth(arguments) => breadth::run(&arguments),
         Command::Neighbours(arguments) => neighbours::run(&arguments),
         Command::Latency(arguments) => latency::run(&arguments),
         Command::Faults(arguments) => faults::run(&arguments),
@@ -87,6 +91,7 @@ mod tests {
             |line: &str| Command::try_parse_from(format!("bench {line}").split(' ')).is_ok();
         for line in [
             "compare put get",
+            "breadth Range Watch --cold --tenants=0",
             "neighbours",
             "latency --sync-delay-ms=2 --round-trip-ms=0.5",
             "faults deaf slow-syncs --on=leader",

@@ -16,6 +16,11 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    /// Only the CPU time, which is much cheaper to read.
+    pub(crate) fn cpu_of(pids: &[u32]) -> Duration {
+        pids.iter().copied().map(holdfast_harness::cpu_time).sum()
+    }
+
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {

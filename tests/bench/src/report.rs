@@ -31,13 +31,13 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    fn median(&self, figure: &str) -> f64 {
+    pub(crate) fn median(&self, figure: &str) -> f64 {
         median(self.runs.iter().map(|run| run.figure(figure)))
     }
 
     /// The median of the ratios within each round. A slow phase of the machine affects it less than
     /// the ratio of the medians.
-    fn ratio_to(&self, other: &Self, figure: &str) -> f64 {
+    pub(crate) fn ratio_to(&self, other: &Self, figure: &str) -> f64 {
         let rounds = self.runs.iter().zip(&other.runs);
         median(rounds.map(|(own, other)| own.figure(figure) / other.figure(figure)))
     }
@@ -68,6 +68,10 @@ impl Outcome {
             table.add_row(once((*figure).to_owned()).chain(medians.chain(ratios).map(number)));
         }
         println!("\n{table}");
+        self.print_errors();
+    }
+
+    pub(crate) fn print_errors(&self) {
         for series in &self.series {
             for error in series.runs.iter().flat_map(|run| &run.errors) {
                 println!("FAILED on {}: {error}", series.server);

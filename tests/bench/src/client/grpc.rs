@@ -93,15 +93,29 @@ impl Connection {
         bytes: Bytes,
         end: bool,
     ) -> Result<Stream> {
+        self.send(path, "application/grpc", bytes, end).await
+    }
+
+    /// Calls the JSON gateway, and returns the length of the response.
+    pub(crate) async fn post_json(&mut self, path: &'static str, body: Bytes) -> Result<usize> {
+        let stream = self.send(path, "application/json", body, true).await?;
+        let (_outbound, mut inbound) = stream.begin().await?;
+        inbound.skip_data().await
+    }
+
+    async fn send(
+        &mut self,
+        path: &'static str,
+        content_type: &'static str,
+        bytes: Bytes,
+        end: bool,
+    ) -> Result<Stream> {
         poll_fn(|context| self.sender.poll_ready(context)).await?;
         let mut uri = self.server.clone().into_parts();
         uri.path_and_query = Some(PathAndQuery::from_static(path));
         let request = Request::post(uri)
             .version(Version::HTTP_2)
-            .header(
-                header::CONTENT_TYPE,
-                HeaderValue::from_static("application/grpc"),
-            )
+            .header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
             .header(header::TE, HeaderValue::from_static("trailers"))
             .header(
                 header::USER_AGENT,
@@ -146,8 +160,14 @@ impl Stream {
 
     /// Discards the response as it arrives, and checks its status.
     pub(crate) async fn finish(self) -> Result<()> {
+        self.discard().await.map(drop)
+    }
+
+    /// Like [`Self::finish`], and returns the length of the response.
+    pub(crate) async fn discard(self) -> Result<usize> {
         let (_outbound, mut inbound) = self.begin().await?;
-        inbound.finish().await
+        let bytes = inbound.skip_data().await?;
+        inbound.finish().await.map(|()| bytes)
     }
 }
 
@@ -203,10 +223,19 @@ impl Inbound {
 
     /// Reads the trailers and checks the gRPC status.
     pub(crate) async fn finish(&mut self) -> Result<()> {
-        while let Some(data) = self.body.data().await {
-            self.body.flow_control().release_capacity(data?.len())?;
-        }
+        self.skip_data().await?;
         check_status(&self.body.trailers().await?.context(CLOSED_EARLY)?)
+    }
+
+    /// Returns the number of bytes.
+    async fn skip_data(&mut self) -> Result<usize> {
+        let mut bytes = 0;
+        while let Some(data) = self.body.data().await {
+            let length = data?.len();
+            self.body.flow_control().release_capacity(length)?;
+            bytes += length;
+        }
+        Ok(bytes)
     }
 }
 

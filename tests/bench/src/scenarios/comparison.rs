@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use std::{path::PathBuf, thread::available_parallelism};
 
 #[derive(clap::Args)]
-pub(super) struct ComparisonArguments {
+pub(crate) struct ComparisonArguments {
     /// An etcd binary to compare with
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
@@ -33,7 +33,7 @@ pub(super) struct ComparisonArguments {
     rounds: usize,
 }
 
-pub(super) struct Comparison {
+pub(crate) struct Comparison {
     programs: Vec<Program>,
     rounds: usize,
     _scratch: Scratch,
@@ -41,7 +41,7 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// Finds the servers, and prints the conditions of the run.
-    pub(super) fn new(arguments: &ComparisonArguments) -> Result<Self> {
+    pub(crate) fn new(arguments: &ComparisonArguments) -> Result<Self> {
         let (servers, rounds) = (&arguments.servers, arguments.rounds);
         let mut programs = vec![servers.holdfast()?];
         if let Some(path) = &arguments.before {
@@ -71,13 +71,22 @@ impl Comparison {
     }
 
     /// The Holdfast under test. All servers have its number of members and its delays.
-    pub(super) fn holdfast(&self) -> &Program {
+    pub(crate) fn holdfast(&self) -> &Program {
         &self.programs[0]
     }
 
-    /// Calls `measure` with each server and the number of each round, and prints the result. Every
-    /// second round has the reverse order, so that no server always follows the same one.
-    pub(super) fn run(
+    /// Like [`Self::collect`], and prints the result.
+    pub(crate) fn run(
+        &self,
+        scenario: &str,
+        measure: impl Fn(&Program, usize) -> Result<Run>,
+    ) -> Result<Outcome> {
+        self.collect(scenario, measure).inspect(Outcome::print)
+    }
+
+    /// Calls `measure` with each server and the number of each round. Every second round has the
+    /// reverse order, so that no server always follows the same one.
+    pub(crate) fn collect(
         &self,
         scenario: &str,
         measure: impl Fn(&Program, usize) -> Result<Run>,
@@ -96,11 +105,9 @@ impl Comparison {
             }
             order.reverse();
         }
-        let outcome = Outcome {
+        Ok(Outcome {
             scenario: scenario.to_owned(),
             series,
-        };
-        outcome.print();
-        Ok(outcome)
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! The commands that use the load generator. Each has a table of workloads, and chooses figures.
 
 pub(crate) mod compare;
-mod comparison;
+pub(crate) mod comparison;
 mod control_plane;
 pub(crate) mod density;
 pub(crate) mod endpoints;

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::client::{
     dialer::Dialer,
-    grpc::Connection,
+    grpc::{Connection, frame},
     operations::current_revision,
     requests::{REQUEST_TIMEOUT, with_timeout},
     thread::runtime,
@@ -78,7 +78,12 @@ impl Deployment {
     /// Starts an empty cluster. The flags from the command line override `flags`.
     pub(crate) fn start(program: &Program, flags: &[String]) -> Result<Self> {
         let (options, quota_bytes) = if program.is_etcd {
-            (ClusterOptions::etcd().tls(), ETCD_QUOTA_BYTES)
+            // The gateway is a client of its own member. Paths begin at the cluster's folder.
+            let options = ClusterOptions::etcd()
+                .tls()
+                .flag("--client-cert-file=clients/client-anyone.crt")
+                .flag("--client-key-file=clients/client-anyone.key");
+            (options, ETCD_QUOTA_BYTES)
         } else if program.is_unencrypted {
             (
                 ClusterOptions::platform().unencrypted(),
@@ -300,17 +305,44 @@ impl Deployment {
         }
     }
 
-    /// Runs the `holdfastctl` beside the server's binary against the leader.
+    /// etcd's gateway refuses clients with a certificate while authentication is on.
+    pub(crate) fn open_gateway(&self, root: &Identity) -> Result<()> {
+        let disable = async {
+            let request = frame(&());
+            root.connect()
+                .await?
+                .execute("/etcdserverpb.Auth/AuthDisable", request)
+                .await
+        };
+        match self.program.is_etcd {
+            true => self.runtime.block_on(with_timeout(disable)),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs the client beside the server's binary against the leader.
     pub(crate) fn ctl(&self, identity: &Identity, arguments: &[&str]) -> Result<()> {
-        let ctl = self.program.path.with_file_name("holdfastctl");
+        self.ctl_at(0, identity, arguments).map(drop)
+    }
+
+    /// Like [`Self::ctl`], with this one of the [`Self::endpoints`]. Returns the output.
+    pub(crate) fn ctl_at(
+        &self,
+        member: usize,
+        identity: &Identity,
+        arguments: &[&str],
+    ) -> Result<Vec<u8>> {
+        let name = if self.program.is_etcd {
+            "etcdctl"
+        } else {
+            "holdfastctl"
+        };
+        let ctl = self.program.path.with_file_name(name);
         let timeout = format!("{}s", REQUEST_TIMEOUT.as_secs());
         let tls = identity.tls.clone();
         let output = Command::new(&ctl)
             .env_clear()
-            .env(
-                "ETCDCTL_ENDPOINTS",
-                self.cluster.member(self.leader).endpoint(),
-            )
+            .env("ETCDCTL_ENDPOINTS", &self.endpoints()[member])
             .env("ETCDCTL_CACERT", tls.ca_file.unwrap_or_default())
             .env("ETCDCTL_CERT", tls.cert_file.unwrap_or_default())
             .env("ETCDCTL_KEY", tls.key_file.unwrap_or_default())
@@ -321,10 +353,10 @@ impl Deployment {
             .with_context(|| format!("cannot run {}", ctl.display()))?;
         ensure!(
             output.status.success(),
-            "holdfastctl {}: {}",
+            "{name} {}: {}",
             arguments.join(" "),
             String::from_utf8_lossy(&output.stderr).trim()
         );
-        Ok(())
+        Ok(output.stdout)
     }
 }

@@ -30,6 +30,12 @@ impl Deployment {
         self.cluster.member(self.last_index())
     }
 
+    /// The member's position among the endpoints.
+    pub(crate) fn position_of_last_member(&self) -> usize {
+        let members = self.cluster.all().len();
+        (self.last_index() + members - self.leader) % members
+    }
+
     /// Restarts the member with its files evicted from the page cache. Returns the time from its
     /// start until it is ready, and the bytes of its directory before the start.
     pub(crate) fn restart_last_member(&mut self) -> Result<(Duration, u64)> {
