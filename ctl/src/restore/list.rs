@@ -33,7 +33,7 @@ async fn describe(
                 timelines.push((id, manifest));
             }
             Err(error @ ArchiveError::NotFound(_)) if timeline.is_none() => failures.push(format!(
-                "{error}. That is normal until the first backup of a new timeline has ended."
+                "{error}. That is normal until the first backup of a new timeline has ended. Otherwise the archive is incomplete."
             )),
             Err(error) => failures.push(error.to_string()),
         }

@@ -177,14 +177,14 @@ pub(crate) fn merge(
         // Only a tenant without leases can begin the import again.
         records.leases.clear();
     }
-    let unknown = match state.has_own_records {
-        true => 0,
-        false => add_later_leases(&mut records, &mut checked, files, tenant)?,
-    };
+    let mut unknown = 0;
+    if !state.has_own_records {
+        unknown = add_later_leases(&mut records, &mut checked, files, tenant)?;
+    }
     let mut image = TenantImage::new(tenant, (records, &stored), (rows, checked), origin)?;
     if unknown > 0 {
         image.notes.push(format!(
-            "Keys have {unknown} leases that ended soon after this revision, and whose TTL the backup lacks. Unless they are renewed, those keys expire after {UNKNOWN_LEASE_SECONDS} s."
+            "Leases that ended soon after this revision, and whose TTL the backup lacks: {unknown}. Unless they are renewed, their keys expire after {UNKNOWN_LEASE_SECONDS} s."
         ));
     }
     Ok(image)

@@ -231,10 +231,16 @@ impl Timelines {
 
     /// The error for a restore that would have to choose between timelines.
     pub(crate) fn ambiguity(&self) -> ArchiveError {
-        ArchiveError::NotFound(format!(
-            "no timeline continues all others, so give one as --timeline, or remove that of a stopped rehearsal from the archive's directory {PREFIX}:{}",
-            self.describe_all()
-        ))
+        let choices = self.describe_all();
+        ArchiveError::NotFound(if self.unreadable.is_empty() {
+            format!(
+                "no timeline continues all others, so give one as --timeline, or remove that of a stopped rehearsal from the archive's directory {PREFIX}:{choices}"
+            )
+        } else {
+            format!(
+                "a timeline cannot be read, and may be the newest. Check that the archive is complete, or give another as --timeline:{choices}"
+            )
+        })
     }
 
     /// A line for each timeline, in the order of their beginnings.

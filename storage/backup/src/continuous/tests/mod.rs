@@ -346,8 +346,8 @@ async fn a_revision_between_two_marks_has_the_ttl_of_its_lease_or_a_note() {
         world.put(ACME, 1, 0, 1);
         let target = Target::Revision(world.tenants().get(ACME).unwrap().revision());
         world.put(ACME, 2, 0, 0);
-        if is_in_mark {
-            world.tick().await;
+        // A mark needs a whole second that ends before the upload.
+        for _ in 0..3 * u8::from(is_in_mark) {
             world.tick().await;
         }
         assert!(world.apply(ACME, &Command::LeaseRevoke { id: 1 }));
