@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use holdfast_backup::continuous::Target;
 use holdfast_storage::TenantId;
 
-use super::{downloads::Downloads, failure, found::Selection, on_thread, print, source::Source};
+use super::found::{Selection, check_has_keys};
+use super::{downloads::Downloads, failure, on_thread, print, source::Source};
 use crate::{Failure, cli::SelectionArgs};
 
 /// `snapshot verify` and `backup verify`.
@@ -30,7 +31,11 @@ pub(crate) async fn verify(args: &SelectionArgs) -> Result<(), Failure> {
         let mut importing = BTreeSet::new();
         for timeline in timelines {
             source.wanted.timeline = timeline;
-            let found = source.read(&selection, &directory)?.complete()?;
+            let mut found = source.read(&selection, &directory)?;
+            if !selection.only.is_empty() {
+                found.require(check_has_keys);
+            }
+            let found = found.complete()?;
             // The keys of an unfinished import are still at their source.
             let lacking = found.tenants.iter().filter(|it| it.lacks_keys());
             let others = lacking.filter(|it| it.id != TenantId::DEFAULT);
