@@ -117,6 +117,7 @@ pub use format::{FORMAT_VERSION, FrameLocation, HeaderFault, Record, SegmentHead
 pub use log_write::LogWrite;
 pub use raft_log::RaftLog;
 pub use scan::{LocatedRecord, Scan, Tail, scan_segment};
+pub(crate) use segment::segment_sequence;
 pub use spares::SparePool;
 
 use crate::keyring::Keyring;
@@ -133,9 +134,7 @@ pub const MAX_CONF_STATE_BYTES: usize = 1 << 20;
 
 /// Whether a file in the log's directory belongs to the log.
 pub(crate) fn is_log_file(name: &str) -> bool {
-    segment::segment_sequence(name).is_some()
-        || name.starts_with("spare-")
-        || name == sync_note::NAME
+    segment_sequence(name).is_some() || name.starts_with("spare-") || name == sync_note::NAME
 }
 
 /// One raft entry.

@@ -41,7 +41,7 @@ pub(super) fn segment_name(sequence: u64) -> String {
 }
 
 /// The sequence number in a segment's name, `None` for other names.
-pub(super) fn segment_sequence(name: &str) -> Option<u64> {
+pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     let sequence = u64::from_str_radix(digits, 16).ok()?;
     (sequence != 0 && segment_name(sequence) == name).then_some(sequence)

@@ -8,6 +8,7 @@ mod catalog;
 use crate::backend::current_generation_dir;
 use crate::datadir::{self, DataDir, DataDirError};
 use crate::level::OLDEST_LEVEL;
+use crate::log::segment_sequence;
 use holdfast_runtime::files::sync_dir;
 use std::fs::{self, File};
 use std::io;
@@ -74,7 +75,9 @@ pub fn convert_directory(
     };
     require(old_log.is_some() == new_log.is_some(), old, fault)?;
     let log = old_log.clone().unwrap_or_else(|| old.join("log"));
-    require(has_files(&log), &log, "the member's raft log is missing")?;
+    require(has_segment(&log), &log, "the member's raft log is missing")?;
+    let old_store = old.join("store");
+    current_generation_dir(&old_store).map_err(at(&old_store))?;
     let sources = [Some(old), old_log.as_deref()];
     for target in [Some(new), new_log].into_iter().flatten() {
         check_target(target, sources.into_iter().flatten())?;
@@ -105,6 +108,11 @@ pub fn convert_directory(
     give_to_owner_of(old, new)
 }
 
+fn has_segment(log: &Path) -> bool {
+    let is_segment = |entry: fs::DirEntry| entry.file_name().to_str().and_then(segment_sequence);
+    fs::read_dir(log).is_ok_and(|entries| entries.flatten().find_map(is_segment).is_some())
+}
+
 fn has_files(path: &Path) -> bool {
     let is_used =
         |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|it| it.file_name() != "lost+found");
@@ -116,6 +124,11 @@ fn check_target<'a>(
     sources: impl Iterator<Item = &'a Path>,
 ) -> Result<(), ConversionError> {
     datadir::refuse_failed_conversion(target)?;
+    require(
+        !target.join(datadir::IDENTITY_FILE).exists(),
+        target,
+        "it has the data of a member: name a new directory",
+    )?;
     require(!has_files(target), target, "it is not empty")?;
     // Its parent must exist: one that root created would not admit the member.
     let absolute = std::path::absolute(target).map_err(at(target))?;
