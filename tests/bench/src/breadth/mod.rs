@@ -12,7 +12,7 @@ use crate::{
     scenarios::comparison::{Comparison, ComparisonArguments},
     servers::{Deployment, Identity, Program},
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kinds::{Kind, Turn};
 use std::time::{Duration, Instant};
 use steps::Caller;
@@ -45,6 +45,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
         arguments.only.is_empty() || only.any(|text| kind.name.contains(text))
     };
     let kinds = Vec::from_iter(kinds::all().into_iter().filter(is_selected));
+    for text in &arguments.only {
+        let is_known = kinds.iter().any(|kind| kind.name.contains(text));
+        ensure!(is_known, "no kind of call has {text:?} in its name");
+    }
     let comparison = Comparison::new(&arguments.comparison)?;
     let outcome =
         comparison.collect("breadth", |program, _| run_once(arguments, program, &kinds))?;
