@@ -17,9 +17,6 @@ const ROLES_TRIED_MAX: usize = 16;
 /// Why a request is refused. The messages are etcd's, so that clients recognise them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// The RPC has no policy row.
-    #[error("etcdserver: permission denied")]
-    NoPolicy,
     /// The caller is not authenticated, but the request requires it.
     #[error("etcdserver: user name is empty")]
     Unidentified,
@@ -210,7 +207,7 @@ impl AuthState {
     /// Grants all that `request` requires, or refuses it: checks the RPC's policy, the required
     /// role and the required access.
     ///
-    /// While authentication is off, every request with a policy is granted. While it is on, a
+    /// While authentication is off, every request is granted. While it is on, a
     /// public request that requires no access is granted to every caller.
     ///
     /// # Errors
@@ -218,7 +215,7 @@ impl AuthState {
     pub fn authorize<T: RequiredAccess>(
         &self,
         caller: &Caller,
-        policy: Option<Policy>,
+        policy: Policy,
         request: T,
     ) -> Result<Authorized<T>, Denied> {
         self.authorize_or(caller, policy, request, |denied, _| denied)
@@ -231,12 +228,11 @@ impl AuthState {
     pub fn authorize_or<T: RequiredAccess, E>(
         &self,
         caller: &Caller,
-        policy: Option<Policy>,
+        policy: Policy,
         request: T,
         refuse: impl FnOnce(Denied, &T) -> E,
     ) -> Result<Authorized<T>, E> {
         let decide = || {
-            let policy = policy.ok_or(Denied::NoPolicy)?;
             if policy != Policy::Public || requires_role_or_keys(&request) {
                 let access = self.access(caller)?;
                 access.permits(policy, &request)?;
@@ -272,7 +268,7 @@ impl AuthState {
             .with_certificate(caller.certificate()),
             _ => caller.clone(),
         };
-        self.authorize(&caller, Some(policy), request)
+        self.authorize(&caller, policy, request)
     }
 }
 
@@ -387,7 +383,7 @@ impl Access<'_> {
         policy: Policy,
         request: &(impl RequiredAccess + ?Sized),
     ) -> Result<(), Denied> {
-        if !self.has_required_role(policy.required_role())
+        if !self.has_required_role(policy.into())
             || !self.has_required_role(request.required_role())
         {
             return Err(Denied::NotPermitted);

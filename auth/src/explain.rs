@@ -165,7 +165,7 @@ impl Access<'_> {
     /// Describes the first requirement that the caller fails, for example `needs the role root`.
     /// The text is ASCII, and reveals no keys but those in the request.
     pub fn missing(&self, policy: Policy, request: &impl RequiredAccess) -> Option<String> {
-        let roles = [request.required_role(), policy.required_role()];
+        let roles = [request.required_role(), policy.into()];
         if let Some(role) = roles
             .into_iter()
             .find(|role| !self.has_required_role(*role))

@@ -6,7 +6,7 @@
 //! ([`RequiredAccess`]). [`AuthState::authorize`] then creates an [`Authorized`] value. For client
 //! requests nothing else can create one, and the state machine accepts nothing else.
 //!
-//! * Deny by default: an RPC without a row in [`POLICIES`] is refused, and so is access that no
+//! * Deny by default: every request is checked against a [`Policy`], and access is refused that no
 //!   role grants.
 //! * Authorization and execution use one type for key ranges, [`KeyRange`].
 //! * Each change reports the callers it affects ([`Affected`]). Their open streams are authorized
@@ -43,17 +43,18 @@ pub mod token;
 mod user;
 
 pub use access::{Access, Authorized, Denied};
-pub use built_in::{Duty, PLATFORM_ADMIN, ROOT, is_administrative, is_built_in};
+pub use built_in::{PLATFORM_ADMIN, ROOT, is_administrative, is_built_in};
 pub use caller::{Caller, CertifiedCaller, OidcCaller, TokenEpochs};
 pub use change::{Affected, Applied, AuthChange, RecordChange};
 pub use error::AuthError;
 pub use explain::{Grantee, GranteeKind, Verdict};
 pub use hash_text::{HashScheme, PasswordHash, PasswordHashError};
+pub use holdfast_rpc::{Duty, Policy};
 pub use issuer::{Bindings, Issuer};
 pub use keys::KeyRange;
 pub use limits::{LimitChanges, UserLimit, UserLimits};
 pub use permission::{Permission, PermissionKind};
-pub use policy::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy, http_policy, policy};
+pub use policy::{HTTP_POLICIES, HttpPolicy, http_policy};
 pub use ranges::Grants;
 pub use required_access::{Demand, RequiredAccess, RequiredRole, Verb};
 pub use revocation::{CertificateIds, IssuingCa, Revocation, RevocationId, RevocationTarget};

@@ -54,7 +54,7 @@ impl Client {
 
     /// Sends a request once, to the current endpoint. After a temporary error, the next endpoint
     /// becomes the current one. This is for callers that decide themselves how long to keep trying.
-    /// They must ask [`Retry::permits`] before each further attempt.
+    /// They must ask [`Outcome::permits`] before each further attempt.
     pub async fn attempt<T, R>(&self, request: impl Fn(Link) -> R) -> Result<T, Error>
     where
         R: Future<Output = Result<T, Status>>,
@@ -174,7 +174,7 @@ impl Attempts {
 
     /// Returns `error` if the call must end with it. Waits if the next attempt begins a new round.
     async fn record_failure(&mut self, error: Error) -> Result<(), Error> {
-        if !self.retry.permits(error.outcome()) || error.kind() == ErrorKind::TooManyRequests {
+        if !error.outcome().permits(self.retry) || error.kind() == ErrorKind::TooManyRequests {
             return Err(error);
         }
         if !self.has_started_round {

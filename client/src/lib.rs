@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //!
-//! * **A write is never executed twice.** [`Retry::permits`] is the only rule for retries. Callers
+//! * **A write is never executed twice.** [`Outcome::permits`] is the only rule for retries. Callers
 //!   choose only how long they keep trying.
 //! * **The password goes only to the configured endpoints.** A URL that a member advertises gets at
 //!   most the token, and only if that URL is as secure as the configured endpoints.

@@ -8,30 +8,11 @@
 use std::error::Error;
 
 use holdfast_certs::ConnectError;
+pub use holdfast_proto::rpc::Retry;
 use holdfast_runtime::diagnostics::causes;
 use tonic::{Code, Status};
 
 use crate::error_kind::ErrorKind;
-
-/// Whether a request may be executed twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Retry {
-    /// The request is read-only or idempotent.
-    Safe,
-    /// The request must be executed at most once.
-    Unsafe,
-}
-
-impl Retry {
-    /// Whether the request may be sent again after an attempt with this outcome.
-    pub fn permits(self, outcome: Outcome) -> bool {
-        match outcome {
-            Outcome::NotExecuted => true,
-            Outcome::Unknown => self == Retry::Safe,
-            Outcome::Refused | Outcome::Failed => false,
-        }
-    }
-}
 
 /// What an error says about the request that caused it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,9 +50,18 @@ impl Outcome {
         }
     }
 
+    /// Whether the request may be sent again after an attempt with this outcome.
+    pub fn permits(self, retry: Retry) -> bool {
+        match self {
+            Self::NotExecuted => true,
+            Self::Unknown => retry == Retry::Safe,
+            Self::Refused | Self::Failed => false,
+        }
+    }
+
     /// Whether a later attempt may succeed.
     pub fn is_temporary(self) -> bool {
-        Retry::Safe.permits(self)
+        self.permits(Retry::Safe)
     }
 
     /// Whether the request may have had its effect in spite of the error.
@@ -113,7 +103,7 @@ mod tests {
             (Status::out_of_range(""), Failed),
         ] {
             assert_eq!(Outcome::of(&status), expected, "{status}");
-            assert_eq!(Retry::Unsafe.permits(expected), expected == NotExecuted);
+            assert_eq!(expected.permits(Retry::Unsafe), expected == NotExecuted);
         }
     }
 }

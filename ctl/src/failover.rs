@@ -76,7 +76,7 @@ impl Failover {
         let mut failures = 0_u32;
         loop {
             let failure = match self.attempt(&request).await {
-                Err(error) if retry.permits(error.outcome()) => Failure::from(error),
+                Err(error) if error.outcome().permits(retry) => Failure::from(error),
                 result => return Ok(result?),
             };
             failures = failures.saturating_add(1);

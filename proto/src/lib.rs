@@ -1,15 +1,16 @@
 //! The wire types of the etcd v3 API, of our own administration API and of our peer protocol:
 //! messages and clients, generated from `proto/*.proto`. Our server calls its handlers itself.
 //!
-//! This crate must not know other crates of this project: no domain types, limits or permissions.
+//! This crate must know no other crate of this project than the table of RPCs: no domain types or limits.
 //! Its types are used only at the boundaries of the server and of the command line tools.
 
+mod codes;
 pub mod encoded;
-mod rpc;
 mod server_exit;
 mod without_details;
 
-pub use rpc::{CODES, Rpc, RpcKind};
+pub use codes::CODES;
+pub use holdfast_rpc::{self as rpc, Rpc};
 pub use server_exit::ServerExit;
 pub use tonic_reflection::pb::v1 as reflection;
 pub use without_details::WithoutDetails;

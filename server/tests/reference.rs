@@ -6,8 +6,8 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_auth::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy};
-use holdfast_proto::{Rpc, RpcKind};
+use holdfast_auth::{HTTP_POLICIES, HttpPolicy, Policy};
+use holdfast_proto::{Rpc, rpc::Streaming};
 use holdfast_runtime::terminal::markdown::{escape, generated_page, item, paragraph};
 use std::{
     env, fs,
@@ -61,8 +61,8 @@ fn the_reference_page_of_settings_is_current() {
 }
 
 /// Who may call an RPC. Some handlers require more than the policy: see their `RequiredRole`.
-fn callers(rpc: Rpc, policy: Policy) -> String {
-    let text = match (rpc.method(), policy) {
+fn callers(rpc: Rpc) -> String {
+    let text = match (rpc.row().method, rpc.row().policy) {
         ("UserChangePassword", _) => "the user itself, or a tenant administrator",
         ("UserGet" | "GetUserLimits" | "CanI", _) => "the user itself, or `holdfast:auditor`",
         ("RoleGet" | "GetRoleLimits", _) => "a user with that role, or `holdfast:auditor`",
@@ -105,22 +105,23 @@ fn the_reference_page_of_rpcs_is_current() {
     );
     page.extend(CALLERS.map(item));
     let mut service = "";
-    for (path, policy) in POLICIES {
-        let rpc = Rpc::from_path(path).unwrap();
-        if std::mem::replace(&mut service, rpc.service()) != service {
+    let mut all = Rpc::ALL.to_vec();
+    all.sort_by_key(|rpc| rpc.row().path);
+    for rpc in all {
+        if std::mem::replace(&mut service, rpc.row().service) != service {
             page += &format!(
                 "\n## {service}\n\n| RPC | streams | who may call it |\n| --- | --- | --- |\n"
             );
         }
-        let streams = match rpc.kind() {
-            RpcKind::Unary => "no",
-            RpcKind::ServerStream => "responses",
-            RpcKind::BidiStream => "both ways",
+        let streams = match rpc.row().streaming {
+            Streaming::Unary => "no",
+            Streaming::ServerStream => "responses",
+            Streaming::BidiStream => "both ways",
         };
         page += &format!(
             "| `{}` | {streams} | {} |\n",
-            rpc.method(),
-            callers(rpc, *policy)
+            rpc.row().method,
+            callers(rpc)
         );
     }
     page += "\n## HTTP pages\n\n";

@@ -30,7 +30,8 @@ const ARROWS: &[&str] = &[
     // runtime/
     "runtime:",
     // proto/
-    "proto:",
+    "proto: rpc",
+    "rpc:",
     // certs/
     "certs: runtime",
     // client/
@@ -38,8 +39,8 @@ const ARROWS: &[&str] = &[
     // config/
     "config: runtime",
     // auth/
-    "audit: runtime",
-    "auth: model runtime",
+    "audit: rpc runtime",
+    "auth: model rpc runtime",
     // storage/
     "backup: auth config doubles kms proto runtime state storage",
     "kms: certs config runtime",

@@ -38,10 +38,9 @@ pub(super) fn affected(before: &AuthModel, after: &AuthModel) -> AffectedCallers
 pub(super) fn decide(
     model: &AuthModel,
     caller: &Caller,
-    policy: Option<Policy>,
+    policy: Policy,
     request: &Request,
 ) -> Result<(), Denied> {
-    let policy = policy.ok_or(Denied::NoPolicy)?;
     let required_access = flat(request);
     if policy == Policy::Public && request.required_role.is_none() && required_access.is_empty() {
         return Ok(());

@@ -250,15 +250,14 @@ impl Generator {
         }
     }
 
-    pub(crate) fn policy(&mut self) -> Option<Policy> {
-        Some(match self.random.random_range(0..100) {
-            0..2 => return None,
-            2..7 => Policy::Public,
+    pub(crate) fn policy(&mut self) -> Policy {
+        match self.random.random_range(0..100) {
+            0..7 => Policy::Public,
             7..12 => Policy::Authenticated,
             12..15 => Policy::TenantAdmin,
             15..17 => Policy::PlatformAdmin,
             _ => Policy::KeyScoped,
-        })
+        }
     }
 
     /// Usually an existing user, with a certificate or a mostly fresh token. Sometimes the ID of a

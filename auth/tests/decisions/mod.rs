@@ -159,7 +159,7 @@ fn decision(
     let required_access = expected::flat(&request);
     if let Ok(who) = model.who(&caller, false)
         && !who.admin
-        && policy == Some(Policy::KeyScoped)
+        && policy == Policy::KeyScoped
         && request.required_role.is_none()
         && required_access.iter().any(|(_, keys)| !keys.is_empty())
     {

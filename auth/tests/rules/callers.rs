@@ -76,15 +76,7 @@ fn refusal(
     policy: Policy,
     request: TestRequest<'_>,
 ) -> Option<Denied> {
-    state.authorize(caller, Some(policy), request).err()
-}
-
-#[test]
-fn an_rpc_without_a_policy_is_refused_even_with_auth_disabled() {
-    for state in [AuthState::new(), enabled_state()] {
-        let refused = state.authorize(&Caller::Server, None, NOTHING);
-        assert_eq!(refused.err(), Some(Denied::NoPolicy));
-    }
+    state.authorize(caller, policy, request).err()
 }
 
 #[test]
@@ -201,7 +193,7 @@ fn a_required_role_admits_the_named_user_or_holders_of_the_role() {
 fn a_user_may_change_their_own_password_and_nobody_elses() {
     let state = enabled_state();
     let ada = by_token(&state, "ada");
-    let try_it = |change: AuthChange| state.authorize(&ada, Some(Policy::Authenticated), change);
+    let try_it = |change: AuthChange| state.authorize(&ada, Policy::Authenticated, change);
     assert!(try_it(password("ada")).is_ok());
     for change in [
         password("bob"),

@@ -5,11 +5,7 @@ use std::time::Duration;
 use holdfast_proto::admin::{ListTokenKeysRequest, RotateTokenKeyRequest};
 
 use super::{Context, bad_arguments, endpoint::call_each_endpoint};
-use crate::{
-    Failure,
-    connect::{Link, Retry},
-    output::CommandOutput,
-};
+use crate::{Failure, connect::Link, output::CommandOutput};
 
 pub(super) async fn rotate(context: &Context<'_>, overlap: Duration) -> Result<(), Failure> {
     // Reject fractions of a second: rounded down to 0, they would mean "until the tokens expire".
@@ -35,9 +31,7 @@ pub(super) async fn rotate(context: &Context<'_>, overlap: Duration) -> Result<(
 pub(super) async fn list(context: &Context<'_>) -> Result<(), Failure> {
     let response = context
         .client
-        .call(Retry::Safe, |link| async move {
-            link.admin().list_token_keys(ListTokenKeysRequest {}).await
-        })
+        .list_token_keys(&ListTokenKeysRequest {})
         .await?;
     context.show(CommandOutput::TokenKeys(&response))
 }

@@ -9,13 +9,14 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{AuditGap, TenantAuditRequest};
+use holdfast_proto::rpc::{Effect, Kind, Rpc, Streaming};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::IgnoredAny};
 use tonic::{Code, Status};
 
 use crate::console::{
     App,
-    cluster::{Problem, read},
+    cluster::{Problem, call},
     format,
     names::{self, MAX_LINK_KEY_BYTES},
     sources::SourceAddresses,
@@ -36,45 +37,8 @@ const ACTIVITY_ROWS: usize = 5;
 const ACTIVITY_SECONDS: f64 = 900.0;
 const ACTIVITY_MAX_AGE: Duration = Duration::from_secs(15);
 
-/// Calls whose duration says nothing about the server, because they wait or stream.
-const WAITING_RPCS: [&str; 9] = [
-    "Watch/Watch",
-    "Lease/LeaseKeepAlive",
-    "Lock/Lock",
-    "Election/Campaign",
-    "Election/Observe",
-    "Health/Watch",
-    "Maintenance/Snapshot",
-    "Tenants/TenantAudit",
-    "Import/ImportFollow",
-];
-
 /// Monitors, and the console itself, ask for these every few seconds.
-const STATUS_RPCS: [&str; 4] = [
-    "Maintenance/Status",
-    "Cluster/MemberList",
-    "Admin/Top",
-    "Admin/Health",
-];
-
-/// The console's other calls that cannot change anything.
-const READING_RPCS: [&str; 15] = [
-    "Access/AccessExport",
-    "Access/ListRevocations",
-    "Access/CanI",
-    "Access/WhoAmI",
-    "Access/WhoCan",
-    "Admin/GetUserLimits",
-    "Auth/RoleGet",
-    "Auth/UserGet",
-    "KV/Range",
-    "Lease/LeaseLeases",
-    "Lease/LeaseTimeToLive",
-    "Tenants/TenantAudit",
-    "Tenants/TenantGetOwn",
-    "Tenants/TenantList",
-    "Watch/Watch",
-];
+const STATUS_RPCS: [Rpc; 4] = [Rpc::Status, Rpc::MemberList, Rpc::Top, Rpc::Health];
 
 /// A name or a key in a record.
 #[derive(Clone, Deserialize)]
@@ -155,28 +119,37 @@ impl Record {
     /// Whether the call is a successful status check, or a successful read of this console as
     /// `user`.
     pub(crate) fn is_routine(&self, user: Option<&str>, sources: &SourceAddresses) -> bool {
-        let rpc = self.rpc.as_str();
         let is_own = || {
             let principal = self.principal.as_ref().map(RecordText::bytes);
             principal.as_deref() == user.map(str::as_bytes)
                 && sources.contains(self.source.as_deref().unwrap_or_default(), &self.time)
         };
-        self.class == "ok"
-            && (STATUS_RPCS.contains(&rpc) || READING_RPCS.contains(&rpc) && is_own())
+        let is_routine = |rpc: Rpc| {
+            let is_read = rpc.row().effect == Effect::Reads && rpc != Rpc::Authenticate;
+            STATUS_RPCS.contains(&rpc) || (is_read && is_own())
+        };
+        self.class == "ok" && self.known_rpc().is_some_and(is_routine)
+    }
+
+    /// `None` for the records of connections and of other members.
+    fn known_rpc(&self) -> Option<Rpc> {
+        Rpc::from_short_name(self.rpc.as_bytes())
+    }
+
+    /// Whether its duration says nothing about the server, because the call waits or streams.
+    fn waits(&self) -> bool {
+        let row = self.known_rpc().map(Rpc::row);
+        row.is_some_and(|row| row.streaming != Streaming::Unary || row.kind == Kind::KeyWait)
     }
 
     pub(crate) fn is_put(&self) -> bool {
-        self.rpc == "KV/Put"
+        self.known_rpc() == Some(Rpc::Put)
     }
 
     /// Whether the call can change keys.
     pub(crate) fn is_write(&self) -> bool {
-        let rpc = self.rpc.as_str();
-        matches!(
-            rpc,
-            "KV/Put" | "KV/DeleteRange" | "KV/Txn" | "Lease/LeaseRevoke"
-        ) || matches!(rpc, "Lock/Lock" | "Lock/Unlock" | "Election/Campaign")
-            || matches!(rpc, "Election/Proclaim" | "Election/Resign")
+        let is_write = |rpc: Rpc| rpc.row().effect == Effect::ChangesKeys || rpc == Rpc::LeaseRevoke;
+        self.known_rpc().is_some_and(is_write)
     }
 }
 
@@ -272,7 +245,7 @@ async fn read_records(
 ) -> Result<(), Status> {
     request.allow_partial = true;
     // A call can have a `begin` and an `end` record. A `begin` waits until its `end` replaces it.
-    let mut stream = read!(app.cluster, tenants.tenant_audit, request).await?;
+    let mut stream = call!(app.cluster, tenants.tenant_audit, request).await?;
     let (mut pending_calls, mut begun_bytes) = (BTreeMap::new(), 0);
     while let Some(page) = stream.message().await? {
         for member in page.unanswered.iter().take(MAX_GAPS - gaps.len()) {
@@ -355,7 +328,7 @@ pub(crate) async fn activity(app: &App) -> Result<Activity, Problem> {
     let gaps = search(app, request, |record| {
         if record.class == "denied" {
             denied.add(record);
-        } else if !WAITING_RPCS.contains(&record.rpc.as_str()) {
+        } else if !record.waits() {
             slowest.add(record);
         }
     });

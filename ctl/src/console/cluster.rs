@@ -13,32 +13,37 @@ use crate::console::sources::SourceAddresses;
 /// Twice the 32 MiB that the users and roles of a tenant may take.
 pub(crate) const MAX_ACCESS_BYTES: usize = 64 << 20;
 
-/// Sends a request that may be repeated: `read!(cluster, kv.range, request)`.
-macro_rules! read {
+/// Sends a request, and repeats it as the table of RPCs permits: `call!(cluster, kv.range, request)`.
+macro_rules! call {
     ($cluster:expr, access . $method:ident, $request:expr) => {
-        $cluster.call(holdfast_client::Retry::Safe, $request, |link, request| {
-            let max_bytes = crate::console::cluster::MAX_ACCESS_BYTES;
-            let mut access = link.access().max_decoding_message_size(max_bytes);
-            Box::pin(async move { access.$method(request).await })
-        })
+        call!(
+            $cluster,
+            $method,
+            $request,
+            |link: holdfast_client::Link| {
+                let max_bytes = crate::console::cluster::MAX_ACCESS_BYTES;
+                link.access().max_decoding_message_size(max_bytes)
+            }
+        )
     };
     ($cluster:expr, $service:ident . $method:ident, $request:expr) => {
-        $cluster.call(holdfast_client::Retry::Safe, $request, |link, request| {
-            Box::pin(async move { link.$service().$method(request).await })
-        })
+        call!(
+            $cluster,
+            $method,
+            $request,
+            |link: holdfast_client::Link| link.$service()
+        )
     };
+    ($cluster:expr, $method:ident, $request:expr, $service:expr) => {{
+        let rpc = const { holdfast_proto::Rpc::of_client_method(stringify!($method)) };
+        $cluster.call(rpc.row().retry, $request, |link, request| {
+            let mut service = $service(link);
+            Box::pin(async move { service.$method(request).await })
+        })
+    }};
 }
 
-/// Sends a request that must be executed at most once.
-macro_rules! change {
-    ($cluster:expr, $service:ident . $method:ident, $request:expr) => {
-        $cluster.call(holdfast_client::Retry::Unsafe, $request, |link, request| {
-            Box::pin(async move { link.$service().$method(request).await })
-        })
-    };
-}
-
-pub(crate) use {change, read};
+pub(crate) use call;
 
 type Method<Q, T> = fn(Link, Q) -> BoxFuture<'static, Result<Response<T>, Status>>;
 
@@ -64,7 +69,7 @@ impl Cluster {
         }
     }
 
-    /// See [`read`] and [`change`].
+    /// See [`call`].
     pub(crate) fn call<Q, T>(
         &self,
         retry: Retry,

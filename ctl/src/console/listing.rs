@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::console::{
-    cluster::{Cluster, read},
+    cluster::{Cluster, call},
     names::MAX_LINK_KEY_BYTES,
     span::{KeySpan, common_prefix, prefix_end, successor},
 };
@@ -254,7 +254,7 @@ impl<'a> FolderScan<'a> {
                 keys_only: true,
                 ..Default::default()
             };
-            match read!(cluster, kv.range, request).await {
+            match call!(cluster, kv.range, request).await {
                 Ok(response) => self.add_response(&window, &response),
                 // The response was too large, so ask for fewer keys.
                 Err(status) if status.code() == Code::OutOfRange && limit == BATCH_KEYS => {

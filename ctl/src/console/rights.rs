@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::console::{
-    cluster::{Cluster, Problem, read},
+    cluster::{Cluster, Problem, call},
     span::{KeySpan, merge},
 };
 
@@ -98,7 +98,7 @@ impl Rights {
     /// Reads the roles of a user, and their permissions, for callers that cannot use CanI.
     pub(crate) async fn of(cluster: &Cluster, user: &str) -> Result<Self, Status> {
         let name = user.to_owned();
-        let mut roles = read!(cluster, auth.user_get, pb::AuthUserGetRequest { name })
+        let mut roles = call!(cluster, auth.user_get, pb::AuthUserGetRequest { name })
             .await?
             .roles;
         let is_root = roles.iter().any(|role| role == ROOT_ROLE);
@@ -191,7 +191,7 @@ async fn permitted_spans(
             }),
             user: user.to_owned(),
         };
-        let response = read!(cluster, access.can_i, request).await?;
+        let response = call!(cluster, access.can_i, request).await?;
         // The gaps between the uncovered ranges are permitted.
         for part in response.uncovered.iter().take(RANGES_PER_RESPONSE) {
             let uncovered = KeySpan::from_wire(&part.key, &part.range_end);
@@ -225,7 +225,7 @@ pub(crate) async fn permissions(
     cluster: &Cluster,
     role: String,
 ) -> Result<Vec<Permission>, Status> {
-    match read!(cluster, auth.role_get, pb::AuthRoleGetRequest { role }).await {
+    match call!(cluster, auth.role_get, pb::AuthRoleGetRequest { role }).await {
         Ok(role) => Ok(role.perm),
         Err(status) if ErrorKind::of(&status) == ErrorKind::RoleNotFound => Ok(Vec::new()),
         Err(status) => Err(status),
@@ -233,7 +233,7 @@ pub(crate) async fn permissions(
 }
 
 async fn own_rights(cluster: &Cluster) -> Result<Rights, Status> {
-    let identity = match read!(cluster, access.who_am_i, WhoAmIRequest {}).await {
+    let identity = match call!(cluster, access.who_am_i, WhoAmIRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => None,
         response => Some(response?),
     };
@@ -251,7 +251,7 @@ async fn own_rights(cluster: &Cluster) -> Result<Rights, Status> {
 async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
     // So a refusal means that authentication is on. etcd 3.4 lacks AuthStatus, and 3.5 permits it
     // only to root.
-    let is_auth_on = match read!(cluster, auth.auth_status, pb::AuthStatusRequest {}).await {
+    let is_auth_on = match call!(cluster, auth.auth_status, pb::AuthStatusRequest {}).await {
         Ok(status) if !status.enabled => {
             return Ok(Rights {
                 is_auth_off: true,
@@ -272,7 +272,7 @@ async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
         None => None,
     };
     // Otherwise try a call that only administrators may make.
-    match read!(cluster, auth.user_list, pb::AuthUserListRequest {}).await {
+    match call!(cluster, auth.user_list, pb::AuthUserListRequest {}).await {
         Ok(_) => Ok(Rights {
             // etcd 3.4 lists its users for a caller who is not root only without authentication.
             is_auth_off: !is_auth_on && cluster.client.token().is_none(),

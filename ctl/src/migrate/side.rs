@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_client::{Error, Retry};
+use holdfast_client::Error;
 use holdfast_proto::{
     MIGRATION_HEADER,
     admin::{ImportStatusRequest, ImportStatusResponse},
@@ -83,7 +83,7 @@ impl<'a> ImportClient<'a> {
         loop {
             match self.client.attempt(&request).await {
                 Ok(response) => return Ok(Ok(response.into_inner())),
-                Err(error) if Retry::Safe.permits(error.outcome()) => {
+                Err(error) if error.outcome().is_temporary() => {
                     self.wait(&mut retries, &status_text(&error.into())).await?;
                 }
                 Err(Error::Request(status)) => return Ok(Err(status)),

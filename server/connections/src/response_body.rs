@@ -61,6 +61,12 @@ pub struct EncodedResponse<T> {
     message_type: PhantomData<fn() -> T>,
 }
 
+impl<T: Message> From<T> for EncodedResponse<T> {
+    fn from(response: T) -> Self {
+        EncodedResponse::new(response)
+    }
+}
+
 impl<T: Message> EncodedResponse<T> {
     /// Encodes a response. Encode a large one outside the async runtime, because it takes long.
     pub fn new(response: T) -> EncodedResponse<T> {

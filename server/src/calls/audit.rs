@@ -1,12 +1,11 @@
 //! Audit records of the calls on a connection.
 
-use super::call::policy_of;
 use super::connection::Connection;
 use holdfast_api::grpc::status::is_denial;
 use holdfast_audit::{AuthMethod, End, Outcome, Subject};
 use holdfast_auth::{KeyRange, Policy};
 use holdfast_login::{AuthenticatedBy, Identified};
-use holdfast_node::audit::{AuditEntry, AuditPlanCache, short_name};
+use holdfast_node::audit::{AuditEntry, AuditPlanCache};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
 use holdfast_proto::{CODES, Rpc};
@@ -81,9 +80,9 @@ impl<'a> CallAudit<'a> {
                 .as_ref()
                 .map(|it| &*it.serial_hex),
             source: self.connection.client_address,
-            is_platform_call: policy_of(rpc) == Some(Policy::PlatformAdmin),
+            is_platform_call: rpc.row().policy == Policy::PlatformAdmin,
         };
-        let plan = auditor.plan(&subject, &short_name(rpc));
+        let plan = auditor.plan(&subject, rpc.short_name());
         audit_plans.by_rpc.push((rpc, plan.clone()));
         AuditEntry::new(plan)
     }

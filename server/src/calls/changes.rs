@@ -5,7 +5,7 @@ use super::call::Call;
 use super::connection::Connection;
 use holdfast_api::grpc::status;
 use holdfast_auth::{AuthChange, AuthState, Authorized, ROOT};
-use holdfast_node::audit::{AuditEntry, short_name};
+use holdfast_node::audit::AuditEntry;
 use holdfast_state::{Command, TenantChange, TenantMode};
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ impl Call<'_> {
             tracing::warn!(
                 tenant = %connection.tenant.name(),
                 user,
-                rpc = short_name(self.rpc),
+                rpc = self.rpc.short_name(),
                 object = pending.record(&details).object,
                 "revoking access although its audit record cannot be written"
             );

@@ -14,24 +14,7 @@ use tonic::Status;
 /// Keeps the index from being unloaded during a call. `None` if the RPC does not need the
 /// index, and for `default`, which is unloaded only for a snapshot.
 pub(crate) fn pin_index(connection: &Connection, rpc: Rpc) -> Option<IndexPin<'_>> {
-    let needs_index = matches!(
-        rpc,
-        Rpc::Range
-            | Rpc::RangeStream
-            | Rpc::Put
-            | Rpc::DeleteRange
-            | Rpc::Txn
-            | Rpc::Compact
-            | Rpc::Watch
-            | Rpc::LeaseRevoke
-            | Rpc::ImportRows
-            | Rpc::ImportStage
-            | Rpc::Lock
-            | Rpc::Unlock
-            | Rpc::Campaign
-            | Rpc::Proclaim
-            | Rpc::Resign
-    );
+    let needs_index = rpc.row().kind.needs_index();
     let may_be_unloaded = connection.tenant.id != TenantId::DEFAULT
         || connection.node().state.tenants.has_dropped_indexes();
     (needs_index && may_be_unloaded).then(|| connection.tenant.index.pin())

@@ -108,7 +108,7 @@ impl<'a> Reporter<'a> {
         let millis = |phase| Some(rounded_millis(timings.of(phase))).filter(|millis| *millis > 0.0);
         let counts = &timings.counts;
         tracing::warn!(
-            method = call.rpc.path(),
+            method = call.rpc.row().path,
             tenant = &*self.connection.tenant_name,
             user = call.user.map(truncated),
             "remote-addr" = self.connection.client_address.map(tracing::field::display),

@@ -35,6 +35,15 @@ pub(crate) struct StreamGuard {
 }
 
 impl StreamGuard {
+    /// Ends the stream with the error of `opened`, if it has one.
+    pub(super) fn unless_failed<T>(
+        mut self,
+        opened: Result<T, Status>,
+    ) -> Result<(T, Self), Status> {
+        let opened = opened.inspect_err(|status| self.code = status.code())?;
+        Ok((opened, self))
+    }
+
     /// Shares the account's charge for the stream, so that the charge can outlive this guard.
     pub(crate) fn slot(&self) -> StreamSlot {
         StreamSlot {

@@ -159,7 +159,7 @@ fn find_route(
         return Err(json(Bytes::from_static(holdfast_api::json::openapi().as_bytes())).into());
     }
     let route = holdfast_api::json::without_prefix(path).and_then(holdfast_api::json::route);
-    match route.and_then(|route| Some((Rpc::from_path(route.rpc)?, route))) {
+    match route.map(|route| (route.rpc, route)) {
         Some(found) if parts.method == Method::POST || is_upgrade => Ok(found),
         None if !is_openapi => Err(error_response(&Status::not_found(""), NOT_FOUND.into()).into()),
         _ => {

@@ -7,16 +7,15 @@ use crate::calls::writer::TenantWriter;
 use holdfast_api::grpc::status::refusal_of;
 use holdfast_auth::{Authorized, KeyRange, RequiredAccess, Verb};
 use holdfast_config::ListenUrl;
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::bootstrap::{member_id, texts};
 use holdfast_node::cluster::ChangeError;
-use holdfast_proto::{FORCE_HEADER, Rpc, etcdserverpb as pb};
+use holdfast_proto::{FORCE_HEADER, etcdserverpb as pb};
 use holdfast_state::{Command, CommandResponse, Member, Membership, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::SystemTime;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 /// Maximum length of the reason for invalid peer URLs, which may contain text of the client and is
 /// returned in a header.
@@ -49,22 +48,18 @@ impl<'a> ClusterService<'a> {
 
     pub(crate) async fn member_list(
         &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> Result<EncodedResponse<pb::MemberListResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::MemberList, request).await;
-        call.run(async {
-            if wire.linearizable {
-                self.connection.linearizable().await?;
-            }
-            call.authorize(MemberListAccess).await?;
-            Ok(pb::MemberListResponse {
-                // Cluster responses carry no revision (docs/internals/etcd-behaviour.md §1.3).
-                header: Some(self.connection.header_at(0)),
-                members: self.visible_members(),
-            })
+        call: &Call<'_>,
+        wire: pb::MemberListRequest,
+    ) -> Result<pb::MemberListResponse, Status> {
+        if wire.linearizable {
+            self.connection.linearizable().await?;
+        }
+        call.authorize(MemberListAccess).await?;
+        Ok(pb::MemberListResponse {
+            // Cluster responses carry no revision (docs/internals/etcd-behaviour.md §1.3).
+            header: Some(self.connection.header_at(0)),
+            members: self.visible_members(),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     /// The members, for any caller. Only the tenant that administers the platform sees the URLs for
@@ -89,14 +84,14 @@ impl<'a> ClusterService<'a> {
         members
     }
 
-    pub(crate) async fn member_add(
+    pub(crate) fn member_add(
         &self,
-        request: Request<pb::MemberAddRequest>,
-    ) -> Result<EncodedResponse<pb::MemberAddResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::MemberAdd, request).await;
+        call: &Call<'_>,
+        wire: pb::MemberAddRequest,
+    ) -> impl Future<Output = Result<pb::MemberAddResponse, Status>> {
         let joined_urls = wire.peer_ur_ls.join(",");
         call.audit().set_object(&joined_urls);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let urls = self.peer_urls(&wire.peer_ur_ls)?;
             let config = &self.node.config;
@@ -123,29 +118,27 @@ impl<'a> ClusterService<'a> {
                 max_learners,
                 wants_vote,
             };
-            let members = self.change_members(&call, command).await?;
+            let members = self.change_members(call, command).await?;
             Ok(pb::MemberAddResponse {
                 header: Some(self.connection.header_at(0)),
                 member: members.get(id).map(member_to_wire),
                 members: members_to_wire(&members),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn member_remove(
+    pub(crate) fn member_remove(
         &self,
-        request: Request<pb::MemberRemoveRequest>,
-    ) -> Result<EncodedResponse<pb::MemberRemoveResponse>, Status> {
-        let is_forced = request
+        call: &Call<'_>,
+        wire: pb::MemberRemoveRequest,
+    ) -> impl Future<Output = Result<pb::MemberRemoveResponse, Status>> {
+        let is_forced = call
             .metadata()
             .get(FORCE_HEADER)
             .is_some_and(|value| value == "true");
-        let (call, wire) = Call::begin(self.connection, Rpc::MemberRemove, request).await;
         let remark = if is_forced { ", forced" } else { "" };
         call.audit().set_object(&format!("{:x}{remark}", wire.id));
-        call.run(async {
+        async move {
             call.check_policy().await?;
             if !is_forced && let Some(tenant) = self.node.tenant_depending_on(wire.id).await {
                 return Err(Status::failed_precondition(format!(
@@ -156,24 +149,22 @@ impl<'a> ClusterService<'a> {
                 )));
             }
             let command = Command::MemberRemove { id: wire.id };
-            let members = self.change_members(&call, command).await?;
+            let members = self.change_members(call, command).await?;
             Ok(pb::MemberRemoveResponse {
                 header: Some(self.connection.header_at(0)),
                 members: members_to_wire(&members),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn member_update(
+    pub(crate) fn member_update(
         &self,
-        request: Request<pb::MemberUpdateRequest>,
-    ) -> Result<EncodedResponse<pb::MemberUpdateResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::MemberUpdate, request).await;
+        call: &Call<'_>,
+        wire: pb::MemberUpdateRequest,
+    ) -> impl Future<Output = Result<pb::MemberUpdateResponse, Status>> {
         call.audit()
             .set_object(&format!("{:x}, {}", wire.id, wire.peer_ur_ls.join(",")));
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let urls = self.peer_urls(&wire.peer_ur_ls)?;
             let command = Command::MemberUpdate {
@@ -182,28 +173,25 @@ impl<'a> ClusterService<'a> {
             };
             let command = call.authorize(command).await?;
             // This does not change the quorum, so it needs no raft membership change.
-            let CommandResponse::Members(members) = self.writer.commit(&call, command).await?
-            else {
+            let CommandResponse::Members(members) = self.writer.commit(call, command).await? else {
                 return Err(unexpected_result());
             };
             Ok(pb::MemberUpdateResponse {
                 header: Some(self.connection.header_at(0)),
                 members: members_to_wire(&members),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn member_promote(
+    pub(crate) fn member_promote(
         &self,
-        request: Request<pb::MemberPromoteRequest>,
-    ) -> Result<EncodedResponse<pb::MemberPromoteResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::MemberPromote, request).await;
+        call: &Call<'_>,
+        wire: pb::MemberPromoteRequest,
+    ) -> impl Future<Output = Result<pb::MemberPromoteResponse, Status>> {
         call.audit().set_object(&format!("{:x}", wire.id));
-        call.run(async {
+        async move {
             let command = Command::MemberPromote { id: wire.id };
-            let promoted = self.change_members(&call, command).await;
+            let promoted = self.change_members(call, command).await;
             let failure = promoted.as_ref().err().map(promotion_failure);
             self.node.raft.metrics.count_promotion(failure);
             let members = promoted?;
@@ -211,9 +199,7 @@ impl<'a> ClusterService<'a> {
                 header: Some(self.connection.header_at(0)),
                 members: members_to_wire(&members),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     /// Parses peer URLs like those in the flags.

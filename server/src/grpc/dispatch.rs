@@ -1,10 +1,11 @@
-//! Maps each RPC to its handler.
+//! Maps each RPC to its handler, and runs the steps that all calls share.
 
 use super::access::AccessService;
 use super::admin::AdminService;
-use super::auth::AuthService;
+use super::auth::{AuthService, make_retryable};
 use super::cluster::ClusterService;
 use super::concurrency::election::ElectionService;
+use super::concurrency::key_queue::with_etcd_code;
 use super::concurrency::lock::LockService;
 use super::health::HealthService;
 use super::import::ImportService;
@@ -15,6 +16,7 @@ use super::reflection;
 use super::tenants::TenantsService;
 use super::watch::WatchService;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
+use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
 use crate::calls::stream::ResponseStream;
@@ -26,11 +28,11 @@ use holdfast_connections::request_body::{
     CallInput, CountedBody, decode_counted, read_stream, read_unary,
 };
 use holdfast_connections::response_body::{
-    PendingResponse, ResponseBody, message_stream, message_stream_in_parts,
+    EncodedResponse, PendingResponse, ResponseBody, message_stream, message_stream_in_parts,
 };
 use holdfast_node::cluster::not_ready_reason;
 use holdfast_proto::encoded::WatchResponse;
-use holdfast_proto::{Rpc, RpcKind};
+use holdfast_proto::{Rpc, rpc::Streaming};
 use holdfast_runtime::traces::{Phase, Timeline, count, during};
 use holdfast_state::{RequestKind, TenantLimit};
 use std::future::Future;
@@ -119,7 +121,7 @@ pub(crate) fn serve_grpc(
 ) -> Result<PendingResponse, Status> {
     admit(connection, rpc, &call.metadata)?;
     let request_memory = Arc::new(call.request_memory);
-    let is_stream = rpc.kind() == RpcKind::BidiStream;
+    let is_stream = rpc.row().streaming == Streaming::BidiStream;
     let body = CountedBody::new(call.body, request_memory.clone(), is_stream);
     let metadata = MetadataMap::from_headers(call.metadata);
     let request = Request::from_parts(metadata, Extensions::new(), body);
@@ -144,36 +146,52 @@ pub(crate) fn serve(
     let is_traced = connection.node().traces.is_some();
     let memory = connection.memory.clone();
     let max_bytes = message_bytes_max(&connection, rpc);
-    /// Handles a unary call once the connection may build another response.
+    /// Continues with a valid request, once the connection may build another response.
     macro_rules! respond {
-        ($request:expr, $service:ident::$handler:ident) => {{
+        ($request:ident => $response:expr) => {{
             if !memory.has_room(ResponseSize::Ordinary) {
                 memory.wait_for_room(ResponseSize::Ordinary).await;
             }
             match $request {
-                Ok(request) => $service::new(&connection).$handler(request).await,
+                Ok($request) => $response,
                 Err(status) => Err(status),
             }
         }};
     }
+    /// Runs the steps of a unary [`Call`]. `$error` changes its error after that has been recorded.
     macro_rules! unary {
-        ($service:ident::$handler:ident) => {
+        ($service:ident::$handler:ident $(, $error:ident)?) => {
             Box::pin(Timeline::start(is_traced).scope(async move {
                 let request = receive(pin!(read_unary(request, max_bytes))).await;
-                let decode = |request| decode_counted(request, &request_memory);
-                let response = respond!(request.and_then(decode), $service::$handler);
+                let request = request.and_then(|it| decode_counted(it, &request_memory));
+                let response = respond!(request => {
+                    let service = $service::new(&connection);
+                    let (call, wire) = Call::begin(&connection, rpc, request).await;
+                    // Pinned here, so that `run` does not copy it.
+                    let response = call.run(pin!(service.$handler(&call, wire))).await;
+                    response.map(EncodedResponse::from)$(.map_err($error))?
+                });
                 ResponseBody::unary(memory, request_memory, response)
             }))
         };
     }
+    /// Begins the [`Call`] of a stream, and lets its handler open it.
+    macro_rules! open {
+        ($request:ident, $service:ident::$handler:ident) => {{
+            let (call, input) = Call::begin_stream(&connection, rpc, $request).await;
+            $service::new(&connection).$handler(&call, input).await
+        }};
+    }
     macro_rules! server_stream {
         ($service:ident::$handler:ident) => {
+            server_stream!(decoded => open!(decoded, $service::$handler))
+        };
+        ($request:ident => $responses:expr) => {
             Box::pin(async move {
-                let request = read_unary(request, max_bytes).await;
-                let length = request.as_ref().map_or(0, |it| it.get_ref().len());
-                let decode = |request| decode_counted(request, &request_memory);
-                let responses = respond!(request.and_then(decode), $service::$handler);
-                let responses = responses
+                let encoded = read_unary(request, max_bytes).await;
+                let length = encoded.as_ref().map_or(0, |it| it.get_ref().len());
+                let $request = encoded.and_then(|it| decode_counted(it, &request_memory));
+                let responses = respond!($request => $responses)
                     .map(|all| keep_request_counted(all, request_memory.split_off(length)));
                 drop(request_memory);
                 ResponseBody::stream(memory, responses.map(message_stream))
@@ -184,13 +202,15 @@ pub(crate) fn serve(
         Rpc::Range => unary!(KvService::range),
         Rpc::Put => unary!(KvService::put),
         Rpc::DeleteRange => unary!(KvService::delete_range),
+        // A long transaction is decoded off the runtime, so its handler begins the call.
         Rpc::Txn => Box::pin(Timeline::start(is_traced).scope(async move {
             let request = receive(pin!(read_unary(request, max_bytes))).await;
-            let response = respond!(request, KvService::encoded_txn);
+            let response =
+                respond!(request => KvService::new(&connection).encoded_txn(request).await);
             ResponseBody::unary(memory, request_memory, response)
         })),
         Rpc::Compact => unary!(KvService::compact),
-        Rpc::LeaseGrant => unary!(LeaseService::lease_grant),
+        Rpc::LeaseGrant => unary!(LeaseService::grant),
         Rpc::LeaseRevoke => unary!(LeaseService::lease_revoke),
         Rpc::LeaseTimeToLive => unary!(LeaseService::lease_time_to_live),
         Rpc::LeaseLeases => unary!(LeaseService::lease_leases),
@@ -209,7 +229,7 @@ pub(crate) fn serve(
         Rpc::AuthEnable => unary!(AuthService::auth_enable),
         Rpc::AuthDisable => unary!(AuthService::auth_disable),
         Rpc::AuthStatus => unary!(AuthService::auth_status),
-        Rpc::Authenticate => unary!(AuthService::authenticate),
+        Rpc::Authenticate => unary!(AuthService::authenticate, make_retryable),
         Rpc::UserAdd => unary!(AuthService::user_add),
         Rpc::UserGet => unary!(AuthService::user_get),
         Rpc::UserList => unary!(AuthService::user_list),
@@ -223,7 +243,6 @@ pub(crate) fn serve(
         Rpc::RoleDelete => unary!(AuthService::role_delete),
         Rpc::RoleGrantPermission => unary!(AuthService::role_grant_permission),
         Rpc::RoleRevokePermission => unary!(AuthService::role_revoke_permission),
-        Rpc::HealthCheck => unary!(HealthService::health_check),
         Rpc::RotateTokenKey => unary!(AdminService::rotate_token_key),
         Rpc::ListTokenKeys => unary!(AdminService::list_token_keys),
         Rpc::UpgradeStatus => unary!(AdminService::upgrade_status),
@@ -267,40 +286,47 @@ pub(crate) fn serve(
         Rpc::ImportRows => unary!(ImportService::import_rows),
         Rpc::ImportStage => unary!(ImportService::import_stage),
         Rpc::ImportStatus => unary!(ImportService::import_status),
-        Rpc::Lock => unary!(LockService::lock),
-        Rpc::Unlock => unary!(LockService::unlock),
-        Rpc::Campaign => unary!(ElectionService::campaign),
-        Rpc::Proclaim => unary!(ElectionService::proclaim),
-        Rpc::Leader => unary!(ElectionService::leader),
-        Rpc::Resign => unary!(ElectionService::resign),
+        Rpc::Lock => unary!(LockService::lock, with_etcd_code),
+        Rpc::Unlock => unary!(LockService::unlock, with_etcd_code),
+        Rpc::Campaign => unary!(ElectionService::campaign, with_etcd_code),
+        Rpc::Proclaim => unary!(ElectionService::proclaim, with_etcd_code),
+        Rpc::Leader => unary!(ElectionService::leader, with_etcd_code),
+        Rpc::Resign => unary!(ElectionService::resign, with_etcd_code),
         Rpc::Observe => server_stream!(ElectionService::observe),
         Rpc::RangeStream => server_stream!(KvService::range_stream),
         Rpc::Snapshot => server_stream!(MaintenanceService::snapshot),
         Rpc::TenantAudit => server_stream!(TenantsService::tenant_audit),
-        Rpc::HealthWatch => server_stream!(HealthService::health_watch),
+        // Health checks are no calls: they have no caller, audit record or metric.
+        Rpc::HealthCheck => Box::pin(async move {
+            let request = read_unary(request, max_bytes).await;
+            let request = request.and_then(|it| decode_counted(it, &request_memory));
+            let response =
+                respond!(request => HealthService::new(&connection).health_check(request));
+            ResponseBody::unary(memory, request_memory, response)
+        }),
+        Rpc::HealthWatch => {
+            server_stream!(request => HealthService::new(&connection).health_watch(request))
+        }
         Rpc::LeaseKeepAlive => Box::pin(async move {
             let responses = match read_stream(request, &request_memory, max_bytes) {
-                Ok(request) => {
-                    LeaseService::new(&connection)
-                        .lease_keep_alive(request)
-                        .await
-                }
+                Ok(request) => open!(request, LeaseService::lease_keep_alive),
                 Err(status) => Err(status),
             };
             ResponseBody::stream(memory, responses.map(message_stream)).map(ResponseBody::urgent)
         }),
         Rpc::Reflection | Rpc::ReflectionAlpha => Box::pin(async move {
             let responses = match read_stream(request, &request_memory, max_bytes) {
-                Ok(request) => reflection::open(&connection, rpc, request).await,
+                Ok(request) => {
+                    let (call, requests) = Call::begin_stream(&connection, rpc, request).await;
+                    reflection::open(&connection, &call, requests).await
+                }
                 Err(status) => Err(status),
             };
             ResponseBody::stream(memory, responses.map(message_stream))
         }),
         Rpc::Watch => Box::pin(async move {
-            let responses = respond!(
-                read_stream(request, &request_memory, max_bytes),
-                WatchService::watch
-            );
+            let request = read_stream(request, &request_memory, max_bytes);
+            let responses = respond!(request => open!(request, WatchService::watch));
             let body = responses.map(|responses| {
                 message_stream_in_parts(responses, |response: WatchResponse, _, buffer, parts| {
                     response.encode_parts(buffer, parts);

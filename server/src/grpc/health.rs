@@ -68,7 +68,7 @@ impl<'a> HealthService<'a> {
         Ok(())
     }
 
-    pub(crate) async fn health_check(
+    pub(crate) fn health_check(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<EncodedResponse<HealthCheckResponse>, Status> {
@@ -83,7 +83,7 @@ impl<'a> HealthService<'a> {
         )))
     }
 
-    pub(crate) async fn health_watch(
+    pub(crate) fn health_watch(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<ResponseStream<HealthCheckResponse>, Status> {

@@ -15,9 +15,8 @@ use crate::calls::quota::QuotaCheck;
 use crate::calls::writer::TenantWriter;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, RequiredRole};
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::{
     Command, CommandResponse, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep,
     MovePhase, Refusal, RollbackPart, RollbackStep, ServingState, Tenant, TenantError, TenantLimit,
@@ -27,9 +26,9 @@ use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
 use std::sync::Arc;
-use tonic::{Request, Status};
+use tonic::Status;
 
-type ImportResult = Result<EncodedResponse<pb::ImportResponse>, Status>;
+type ImportResult = Result<pb::ImportResponse, Status>;
 
 /// The handlers of `holdfast.admin.v1.Import`.
 pub(crate) struct ImportService<'a> {
@@ -51,65 +50,61 @@ impl<'a> ImportService<'a> {
 
     pub(crate) async fn import_status(
         &self,
-        request: Request<pb::ImportStatusRequest>,
-    ) -> Result<EncodedResponse<pb::ImportStatusResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::ImportStatus, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(RoleOnly(RequiredRole::Admin)).await?;
-            let (tenant, progress) = (self.tenant, self.tenant.serving.transfers().import);
-            let phase = match &progress {
-                None => pb::ImportPhase::None,
-                Some(progress) if progress.is_following => pb::ImportPhase::Following,
-                Some(_) => pb::ImportPhase::Copying,
-            };
-            let user = call
-                .identity()?
-                .name
-                .as_deref()
-                .filter(|_| tenant.auth().is_enabled());
-            let uid = self
-                .node
-                .state
-                .tenants
-                .registry()
-                .get(tenant.id)
-                .map(|record| record.uid);
-            let timeline = Timeline::read(&self.node.state.tenants.store().view());
-            let timeline =
-                timeline.map_err(|_| Status::unavailable("etcdserver: cannot read the store"))?;
-            let timelines = [timeline.id, timeline.parent]
-                .into_iter()
-                .filter(|id| *id != 0);
-            Ok(pb::ImportStatusResponse {
-                timelines: timelines.map(|id| format!("{id:032x}")).collect(),
-                auth_revision: self.auth().revision(),
-                awaits_rollback: tenant.serving.is(ServingState::AwaitingRollback),
-                uid: uid.unwrap_or_default().to_string(),
-                fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
-                user: user.unwrap_or_default().to_owned(),
-                limits: self.import_limits().collect(),
-                tenant: tenant.name().to_string(),
-                phase: phase.into(),
-                source_compacted: progress.as_ref().map_or(0, |p| p.source_compacted),
-                source: progress.map(|p| p.source.encode()).unwrap_or_default(),
-                revision: tenant.revision(),
-                compacted: tenant.compacted().max(0),
-                keys: tenant.keys() as u64,
-                bytes: tenant.size_bytes(),
-                request_bytes_max: self.node.config.max_request_bytes as u64,
-            })
+        call: &Call<'_>,
+        _: pb::ImportStatusRequest,
+    ) -> Result<pb::ImportStatusResponse, Status> {
+        self.connection.linearizable().await?;
+        call.authorize(RoleOnly(RequiredRole::Admin)).await?;
+        let (tenant, progress) = (self.tenant, self.tenant.serving.transfers().import);
+        let phase = match &progress {
+            None => pb::ImportPhase::None,
+            Some(progress) if progress.is_following => pb::ImportPhase::Following,
+            Some(_) => pb::ImportPhase::Copying,
+        };
+        let user = call
+            .identity()?
+            .name
+            .as_deref()
+            .filter(|_| tenant.auth().is_enabled());
+        let uid = self
+            .node
+            .state
+            .tenants
+            .registry()
+            .get(tenant.id)
+            .map(|record| record.uid);
+        let timeline = Timeline::read(&self.node.state.tenants.store().view());
+        let timeline =
+            timeline.map_err(|_| Status::unavailable("etcdserver: cannot read the store"))?;
+        let timelines = [timeline.id, timeline.parent]
+            .into_iter()
+            .filter(|id| *id != 0);
+        Ok(pb::ImportStatusResponse {
+            timelines: timelines.map(|id| format!("{id:032x}")).collect(),
+            auth_revision: self.auth().revision(),
+            awaits_rollback: tenant.serving.is(ServingState::AwaitingRollback),
+            uid: uid.unwrap_or_default().to_string(),
+            fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
+            user: user.unwrap_or_default().to_owned(),
+            limits: self.import_limits().collect(),
+            tenant: tenant.name().to_string(),
+            phase: phase.into(),
+            source_compacted: progress.as_ref().map_or(0, |p| p.source_compacted),
+            source: progress.map(|p| p.source.encode()).unwrap_or_default(),
+            revision: tenant.revision(),
+            compacted: tenant.compacted().max(0),
+            keys: tenant.keys() as u64,
+            bytes: tenant.size_bytes(),
+            request_bytes_max: self.node.config.max_request_bytes as u64,
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn import_begin(
         &self,
-        request: Request<pb::ImportBeginRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportBeginRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportBegin, request).await;
-        self.commit_step(&call, || {
+        self.commit_step(call, || {
             if wire.source.len() > IMPORT_SOURCE_BYTES_MAX {
                 return Err(Refusal::Malformed("the source of an import is too long"));
             }
@@ -124,10 +119,10 @@ impl<'a> ImportService<'a> {
 
     pub(crate) async fn import_rows(
         &self,
-        request: Request<pb::ImportRowsRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportRowsRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportRows, request).await;
-        self.commit_step(&call, || {
+        self.commit_step(call, || {
             Ok(ImportStep::Rows {
                 after: Revision {
                     main: wire.after_revision,
@@ -143,39 +138,39 @@ impl<'a> ImportService<'a> {
 
     pub(crate) async fn import_follow(
         &self,
-        request: Request<pb::ImportFollowRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportFollowRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportFollow, request).await;
         let compacted = wire.compacted;
-        self.commit_step(&call, || Ok(ImportStep::Follow { compacted }))
+        self.commit_step(call, || Ok(ImportStep::Follow { compacted }))
             .await
     }
 
     pub(crate) async fn import_leases(
         &self,
-        request: Request<pb::ImportLeasesRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportLeasesRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportLeases, request).await;
-        self.commit_step(&call, || decode_leases(&wire).map(ImportStep::Leases))
+        self.commit_step(call, || decode_leases(&wire).map(ImportStep::Leases))
             .await
     }
 
     pub(crate) async fn import_finish(
         &self,
-        request: Request<pb::ImportFinishRequest>,
+        call: &Call<'_>,
+        _: pb::ImportFinishRequest,
     ) -> ImportResult {
-        let (call, _) = Call::begin(self.connection, Rpc::ImportFinish, request).await;
         let lease_keys_max = self.deleted_keys_max();
-        self.commit_step(&call, || Ok(ImportStep::Finish { lease_keys_max }))
+        self.commit_step(call, || Ok(ImportStep::Finish { lease_keys_max }))
             .await
     }
 
     pub(crate) async fn import_fence(
         &self,
-        request: Request<pb::ImportFenceRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportFenceRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportFence, request).await;
-        self.commit_step(&call, || {
+        self.commit_step(call, || {
             if !(1..=IMPORT_SOURCE_BYTES_MAX).contains(&wire.target.len()) {
                 return Err(Refusal::Malformed(
                     "the target of a fence is empty or too long",
@@ -194,10 +189,10 @@ impl<'a> ImportService<'a> {
 
     pub(crate) async fn import_stage(
         &self,
-        request: Request<pb::ImportStageRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportStageRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
-        self.commit_step(&call, || {
+        self.commit_step(call, || {
             let bytes_max = self.tenant.quota_bytes().unwrap_or(u64::MAX);
             if !wire.access.is_empty() {
                 if !wire.rows.is_empty() {
@@ -225,22 +220,19 @@ impl<'a> ImportService<'a> {
 
     pub(crate) async fn import_commit(
         &self,
-        request: Request<pb::ImportCommitRequest>,
+        call: &Call<'_>,
+        wire: pb::ImportCommitRequest,
     ) -> ImportResult {
-        let (call, wire) = Call::begin(self.connection, Rpc::ImportCommit, request).await;
         let leases_max = self.tenant.leases_max(self.node.config.max_leases as u64);
         // An auth revision means that the rollback also replaces users, roles and issuers.
         if wire.auth_revision != 0 {
-            let committed = call.run(async {
-                self.admit(&call).await?;
-                let access = AccessService::new(self.connection);
-                let done = import_response(access.commit_rollback(&call, wire, leases_max).await?)?;
-                call.audit().set_revision(done.revision);
-                Ok(done)
-            });
-            return committed.await.map(EncodedResponse::new);
+            self.admit(call).await?;
+            let access = AccessService::new(self.connection);
+            let done = import_response(access.commit_rollback(call, wire, leases_max).await?)?;
+            call.audit().set_revision(done.revision);
+            return Ok(done);
         }
-        self.commit_step(&call, || {
+        self.commit_step(call, || {
             Ok(ImportStep::Rollback(RollbackStep::Commit {
                 id: wire.id,
                 parts: wire.parts,
@@ -308,36 +300,32 @@ impl<'a> ImportService<'a> {
         call: &Call<'_>,
         step: impl FnOnce() -> Result<ImportStep, Refusal>,
     ) -> ImportResult {
-        call.run(async {
-            self.admit(call).await?;
-            let step = step().map_err(refuse)?;
-            let checked = Validator(CopyPath::Migrate).step(&step);
-            checked.map_err(|error| {
-                Status::invalid_argument(format!("etcdserver: invalid import: {error}"))
-            })?;
-            if matches!(
-                step,
-                ImportStep::Rollback(RollbackStep::Stage(_) | RollbackStep::StageAccess { .. })
-            ) {
-                // Check only the disk, not the tenant's NOSPACE alarm: a rollback may be the remedy
-                // for that.
-                QuotaCheck::new(self.connection).check_disk_space()?;
-            }
-            // If rows name the users who wrote them, the tenant must first count bytes by user.
-            let begins_counting = step.has_writers() && !self.auth().records_writers();
-            let command = Command::Import(step);
-            let command = call.authorize(command).await?;
-            if begins_counting {
-                QuotaCheck::new(self.connection).record_writers().await?;
-            }
-            import_response(self.writer.commit(call, command).await?)
-        })
-        .await
-        .map(EncodedResponse::new)
+        self.admit(call).await?;
+        let step = step().map_err(refuse)?;
+        let checked = Validator(CopyPath::Migrate).step(&step);
+        checked.map_err(|error| {
+            Status::invalid_argument(format!("etcdserver: invalid import: {error}"))
+        })?;
+        if matches!(
+            step,
+            ImportStep::Rollback(RollbackStep::Stage(_) | RollbackStep::StageAccess { .. })
+        ) {
+            // Check only the disk, not the tenant's NOSPACE alarm: a rollback may be the remedy
+            // for that.
+            QuotaCheck::new(self.connection).check_disk_space()?;
+        }
+        // If rows name the users who wrote them, the tenant must first count bytes by user.
+        let begins_counting = step.has_writers() && !self.auth().records_writers();
+        let command = Command::Import(step);
+        let command = call.authorize(command).await?;
+        if begins_counting {
+            QuotaCheck::new(self.connection).record_writers().await?;
+        }
+        import_response(self.writer.commit(call, command).await?)
     }
 }
 
-fn import_response(response: CommandResponse) -> Result<pb::ImportResponse, Status> {
+fn import_response(response: CommandResponse) -> ImportResult {
     match response {
         CommandResponse::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
         _ => Err(unexpected_result()),

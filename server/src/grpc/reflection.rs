@@ -22,10 +22,10 @@ use holdfast_proto::reflection::server_reflection_response::MessageResponse;
 use holdfast_proto::reflection::{
     ErrorResponse, ServerReflectionRequest, ServerReflectionResponse,
 };
-use holdfast_proto::{FILE_DESCRIPTOR_SET, Rpc, SERVED_DESCRIPTOR_SETS};
+use holdfast_proto::{FILE_DESCRIPTOR_SET, SERVED_DESCRIPTOR_SETS};
 use holdfast_runtime::shares::{Account, units};
 use std::sync::{Arc, LazyLock};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 use tonic_reflection::server::Builder;
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 
@@ -82,17 +82,17 @@ async fn describe(request: ServerReflectionRequest) -> ServerReflectionResponse 
 
 /// Handles `ServerReflectionInfo` of the version `rpc`.
 pub(super) async fn open(
-    connection: &Arc<Connection>,
-    rpc: Rpc,
-    request: Request<RequestStream<ServerReflectionRequest>>,
+    connection: &Connection,
+    call: &Call<'_>,
+    requests: RequestStream<ServerReflectionRequest>,
 ) -> Result<ResponseStream<ServerReflectionResponse>, Status> {
-    let call = Call::begin_stream(connection, rpc, request.metadata()).await;
-    let mut guard = call.guard();
-    let opened = call.open(call.authorize(PolicyOnly)).await;
-    let identity = opened.and_then(|_| call.identity().cloned());
-    let identity = identity.inspect_err(|status| guard.code = status.code())?;
+    let opened = call.open(async {
+        call.authorize(PolicyOnly).await?;
+        call.identity().cloned()
+    });
+    let (identity, guard) = opened.await?;
     let stream = ReflectionStream {
-        requests: request.into_inner(),
+        requests,
         account: call.account().clone(),
         end: stream_end(connection, call.wants_leader()),
         identity,

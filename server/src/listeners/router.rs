@@ -1,7 +1,6 @@
 //! Routes the requests that have passed the [`gate`]: gRPC, JSON and v2 to the services, and all
 //! others to the *pages*, such as `/health` and `/metrics`.
 
-use crate::calls::call::policy_of;
 use crate::calls::connection::Connection;
 use crate::gateway::{self, Upgraded, browsers};
 use crate::grpc::dispatch;
@@ -68,7 +67,7 @@ impl gate::Service for Router {
             return gate::refuse(memory, http::StatusCode::NOT_FOUND);
         }
         let rpc = str::from_utf8(call.path()).ok().and_then(Rpc::from_path);
-        let Some(rpc) = rpc.filter(|rpc| policy_of(*rpc).is_some()) else {
+        let Some(rpc) = rpc else {
             let path = String::from_utf8_lossy(call.path());
             return gate::refuse_call(memory, unimplemented(&path));
         };
@@ -274,7 +273,7 @@ fn unimplemented(path: &str) -> tonic::Status {
         .nth(SHOWN_PATH_CHARS)
         .map_or(path, |(end, _)| &path[..end]);
     // These texts are from grpc-go.
-    let known = |service: &str| Rpc::ALL.iter().any(|rpc| rpc.service() == service);
+    let known = |service: &str| Rpc::ALL.iter().any(|rpc| rpc.row().service == service);
     let text = match path.trim_start_matches('/').split_once('/') {
         Some((service, method)) if known(service) => {
             format!("unknown method {method} for service {service}")
@@ -312,18 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn every_rpc_has_a_policy() {
-        for path in described() {
-            assert!(holdfast_auth::policy(&path).is_some(), "{path}");
-        }
-    }
-
-    #[test]
-    fn every_policy_row_is_an_rpc_that_is_routed() {
-        let described = described();
-        for (path, _) in holdfast_auth::POLICIES {
-            assert!(described.contains(*path), "{path} is not in the API");
-            assert!(Rpc::from_path(path).is_some(), "{path} is not routed");
-        }
+    fn the_table_of_rpcs_has_exactly_the_methods_of_the_descriptors() {
+        let rows = Rpc::ALL.iter().map(|rpc| rpc.row().path.to_owned());
+        assert_eq!(described(), rows.collect());
     }
 }

@@ -66,7 +66,11 @@ impl CallMetrics {
         let by_rpc = Rpc::ALL
             .iter()
             .map(|rpc| {
-                let labels = [rpc.kind().as_str(), rpc.service(), rpc.method()];
+                let labels = [
+                    rpc.row().streaming.as_str(),
+                    rpc.row().service,
+                    rpc.row().method,
+                ];
                 let [kind, service, method] = labels;
                 RpcSeries {
                     started: started.with_label_values(&labels),
@@ -122,7 +126,7 @@ impl CallMetrics {
 
     /// Counts a request by the API version in its `client-api-version` header, if it has one.
     pub(crate) fn count_api_version(&self, rpc: Rpc, api_version: Option<&[u8]>) {
-        self.clients.count(rpc.kind(), api_version);
+        self.clients.count(rpc.row().streaming, api_version);
     }
 
     /// Counts a stream (`api`: `watch` or `lease-keepalive`) that ended because the client's
@@ -135,7 +139,6 @@ impl CallMetrics {
     /// Counts a request refused by authentication or authorization.
     pub(crate) fn count_denied(&self, denied: Denied) {
         let reason = match denied {
-            Denied::NoPolicy => "no_policy",
             Denied::Unidentified => "unidentified",
             Denied::InvalidToken => "invalid_token",
             Denied::NotPermitted => "not_permitted",
@@ -144,17 +147,5 @@ impl CallMetrics {
             Denied::NeedsCertificate => "needs_certificate",
         };
         self.denied.with_label_values(&[reason]).inc();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_rpc_with_a_policy_is_known() {
-        for (path, _) in holdfast_auth::POLICIES {
-            assert!(Rpc::from_path(path).is_some(), "{path}");
-        }
     }
 }

@@ -2,7 +2,7 @@
 //! the number of its values are bounded before they become labels.
 
 use holdfast_connections::headers::is_api_version;
-use holdfast_proto::RpcKind;
+use holdfast_proto::rpc::Streaming;
 use holdfast_runtime::metrics::{IntCounter, IntCounterVec, Registry};
 use parking_lot::RwLock;
 
@@ -18,10 +18,10 @@ struct VersionSeries {
 }
 
 impl VersionSeries {
-    fn count(&self, kind: RpcKind) {
+    fn count(&self, kind: Streaming) {
         match kind {
-            RpcKind::Unary => self.unary.inc(),
-            RpcKind::ServerStream | RpcKind::BidiStream => self.stream.inc(),
+            Streaming::Unary => self.unary.inc(),
+            Streaming::ServerStream | Streaming::BidiStream => self.stream.inc(),
         }
     }
 }
@@ -43,7 +43,7 @@ impl ClientRequests {
         }
     }
 
-    pub(super) fn count(&self, kind: RpcKind, version: Option<&[u8]>) {
+    pub(super) fn count(&self, kind: Streaming, version: Option<&[u8]>) {
         let text = match version {
             Some(text) if is_api_version(text) => text,
             _ => UNKNOWN.as_bytes(),
@@ -71,7 +71,7 @@ impl ClientRequests {
     }
 
     /// Counts a request if its version has series already, and returns whether it has.
-    fn count_known(&self, kind: RpcKind, text: &[u8]) -> bool {
+    fn count_known(&self, kind: Streaming, text: &[u8]) -> bool {
         let versions = self.versions.read();
         let known = versions.iter().find(|known| *known.text == *text);
         known.inspect(|version| version.count(kind)).is_some()
@@ -86,8 +86,8 @@ mod tests {
     fn invalid_versions_share_the_label_unknown() {
         let registry = Registry::default();
         let requests = ClientRequests::new(&registry);
-        requests.count(RpcKind::Unary, Some(b"3.7"));
-        requests.count(RpcKind::BidiStream, Some(b"3.7"));
+        requests.count(Streaming::Unary, Some(b"3.7"));
+        requests.count(Streaming::BidiStream, Some(b"3.7"));
         let odd: [&[u8]; 8] = [
             b"",
             b"\xff\xfe",
@@ -99,9 +99,9 @@ mod tests {
             b"3.7\"}",
         ];
         for version in odd {
-            requests.count(RpcKind::Unary, Some(version));
+            requests.count(Streaming::Unary, Some(version));
         }
-        requests.count(RpcKind::Unary, None);
+        requests.count(Streaming::Unary, None);
         let text = registry.text();
         let series = "etcd_server_client_requests_total";
         for line in [
@@ -118,7 +118,7 @@ mod tests {
         let registry = Registry::default();
         let requests = ClientRequests::new(&registry);
         for minor in 0..10_000 {
-            requests.count(RpcKind::Unary, Some(format!("3.{minor}").as_bytes()));
+            requests.count(Streaming::Unary, Some(format!("3.{minor}").as_bytes()));
         }
         let text = registry.text();
         let lines = text.lines().filter(|line| !line.starts_with('#')).count();

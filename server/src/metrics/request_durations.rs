@@ -25,7 +25,7 @@ impl TypeSeries {
 /// etcd's name for the type of an RPC. `None` for those that it does not measure: all but ranges
 /// and the requests that go through its log.
 fn type_name(rpc: Rpc) -> Option<String> {
-    let method = rpc.method();
+    let method = rpc.row().method;
     match rpc {
         Rpc::Compact => Some("Compaction".to_owned()),
         Rpc::Range
@@ -35,7 +35,7 @@ fn type_name(rpc: Rpc) -> Option<String> {
         | Rpc::LeaseGrant
         | Rpc::LeaseRevoke
         | Rpc::Alarm => Some(method.to_owned()),
-        _ if rpc.service() != "etcdserverpb.Auth" => None,
+        _ if rpc.row().service != "etcdserverpb.Auth" => None,
         _ if method.starts_with("Auth") => Some(method.to_owned()),
         _ => Some(format!("Auth{method}")),
     }

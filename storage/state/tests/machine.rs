@@ -19,7 +19,7 @@ use proptest::test_runner::RngSeed;
 use std::collections::BTreeMap;
 
 /// The policy of the RPCs that read keys.
-const POLICY: Option<Policy> = Some(Policy::KeyScoped);
+const POLICY: Policy = Policy::KeyScoped;
 
 /// etcd's checksum of its table: `key`, then each row's key and encoded value. Rows at or below the
 /// compacted revision count only if they are still the newest of their key at `until`, unless no

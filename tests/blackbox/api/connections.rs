@@ -58,7 +58,9 @@ async fn leases_expire_even_if_another_client_leaves_responses_unread() {
     let mut client = Client::connect(server.port(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
     let keep_alives = || (0..QUERIED_LEASES).map(stream_id);
     for stream in keep_alives() {
-        client.send(&open(stream, Rpc::LeaseKeepAlive.path())).await;
+        client
+            .send(&open(stream, Rpc::LeaseKeepAlive.row().path))
+            .await;
     }
     let mut grants = JoinSet::new();
     for id in 1..=LEASES {

@@ -21,6 +21,8 @@ mod management;
 mod permissions;
 #[cfg(feature = "all")]
 mod races;
+#[cfg(feature = "all")]
+mod records;
 mod revocation;
 #[cfg(feature = "all")]
 mod rpc_table;

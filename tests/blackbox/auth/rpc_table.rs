@@ -7,6 +7,7 @@ use holdfast_harness::{
     is_reference, watch_key,
     wire::{IntoOp, always, b, del, get, put},
 };
+use holdfast_proto::rpc::{Policy, Rpc};
 use holdfast_proto::{
     admin, authpb, etcdserverpb as pb, health, v3electionpb as election, v3lockpb as lock,
 };
@@ -53,12 +54,32 @@ fn row(path: &'static str, need: Need, message: impl Message) -> Row {
     }
 }
 
-/// A valid request for each method. The one that disables authentication is last.
+/// A request for each method but Observe. The one that disables authentication is last. A method
+/// without a row below gets an empty request, and must behave as its policy says.
+pub(super) fn rows() -> Vec<Row> {
+    let listed = valid_rows();
+    let is_missing = |rpc: &&Rpc| {
+        let is_listed = listed.iter().any(|row| row.path == rpc.row().path);
+        !is_listed && **rpc != Rpc::Observe
+    };
+    let missing = Rpc::ALL.iter().filter(is_missing).map(|rpc| {
+        let need = match rpc.row().policy {
+            Policy::Public => Need::Nothing,
+            Policy::Authenticated => Need::User,
+            Policy::KeyScoped => Need::Keys,
+            _ => Need::Root,
+        };
+        row(rpc.row().path, need, ())
+    });
+    Vec::from_iter(missing).into_iter().chain(listed).collect()
+}
+
+/// Valid requests, with callers that are stated independently of the server's table.
 ///
 /// The ids 404 name a lease or member that does not exist. A permitted call may fail for such a
 /// reason, because the tests only check whether the caller is refused.
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-pub(super) fn rows() -> Vec<Row> {
+fn valid_rows() -> Vec<Row> {
     use Need::{Keys, Nothing, Root, User};
     let name = || "somebody".to_owned();
     let create = pb::WatchRequest {

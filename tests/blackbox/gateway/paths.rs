@@ -5,6 +5,7 @@ use super::{
     start,
 };
 use holdfast_harness::{all_methods, free_port, holdfast_only, is_reference};
+use holdfast_proto::rpc::{Policy, Rpc};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -135,9 +136,32 @@ pub(crate) fn rows() -> Vec<Row> {
             body: cells[3],
         }
     };
-    let all = ROWS.trim().lines().map(parse);
-    all.filter(|row| !(is_reference() && row.is_own()))
-        .collect()
+    let mut all = Vec::from_iter(ROWS.trim().lines().map(parse));
+    // A path without a row gets an empty request, and must behave as its policy says.
+    for rpc in Rpc::ALL {
+        let need = match rpc.row().policy {
+            Policy::Public => Need::Nothing,
+            Policy::Authenticated => Need::User,
+            Policy::KeyScoped => Need::Keys,
+            _ => Need::Root,
+        };
+        for &path in rpc.row().gateway_paths {
+            if !all.iter().any(|row| row.path == path) {
+                let (rpc, body) = (rpc.short_name(), "{}");
+                all.insert(
+                    0,
+                    Row {
+                        path,
+                        rpc,
+                        need,
+                        body,
+                    },
+                );
+            }
+        }
+    }
+    all.retain(|row| !(is_reference() && row.is_own()));
+    all
 }
 
 impl Row {

@@ -345,7 +345,7 @@ where
 #[ignore = "slow: waits until six clients are disconnected"]
 async fn unread_ranges_delay_other_clients_only_for_seconds() {
     holdfast_only!();
-    beside_unread::<_, pb::RangeResponse>(Rpc::Range.path(), range("k/", "k0")).await;
+    beside_unread::<_, pb::RangeResponse>(Rpc::Range.row().path, range("k/", "k0")).await;
 }
 
 /// The response to a write exists as soon as the write is applied, whether the client reads it or
@@ -354,7 +354,7 @@ async fn unread_ranges_delay_other_clients_only_for_seconds() {
 #[ignore = "slow: waits until six clients are disconnected"]
 async fn unread_responses_to_writes_use_bounded_memory() {
     holdfast_only!();
-    beside_unread::<_, pb::TxnResponse>(Rpc::Txn.path(), txn_of(attack("put-read"))).await;
+    beside_unread::<_, pb::TxnResponse>(Rpc::Txn.row().path, txn_of(attack("put-read"))).await;
 }
 
 /// The page size adapts to short rows first, so the next pages contain many long rows.

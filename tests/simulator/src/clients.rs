@@ -167,7 +167,7 @@ impl World {
             process
                 .tenant
                 .auth()
-                .authorize(&caller, Some(Policy::Authenticated), command.clone());
+                .authorize(&caller, Policy::Authenticated, command.clone());
         // Sometimes propose a refused command, as if permissions had changed after the check. The
         // state machine must then refuse it.
         if authorized.is_err() && !self.random.percent(25) {
@@ -328,7 +328,7 @@ impl World {
         let member = self.nodes[slot].id;
         let applied = process.applied();
         let auth = process.tenant.auth().clone();
-        let authorized = auth.authorize(caller, Some(Policy::KeyScoped), range.clone());
+        let authorized = auth.authorize(caller, Policy::KeyScoped, range.clone());
         let response = match authorized {
             Ok(authorized) => process
                 .replica

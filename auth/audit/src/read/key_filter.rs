@@ -5,16 +5,7 @@
 
 use super::entry::Entry;
 use crate::KeySpan;
-
-/// RPCs that change keys. Their records match even if they list no keys: a rule of level `metadata`
-/// omits the keys, and imports and rollbacks never name any.
-const KEY_WRITING_RPCS: [&[u8]; 5] = [
-    b"KV/Put",
-    b"KV/DeleteRange",
-    b"KV/Txn",
-    b"Import/ImportFinish",
-    b"Import/ImportCommit",
-];
+use holdfast_rpc::{Effect, Rpc};
 
 /// A key or a prefix.
 #[derive(Clone, Debug)]
@@ -32,10 +23,12 @@ impl KeyFilter {
             return true;
         }
         if entry.keys().next().is_none() {
-            return entry
+            // A rule of level `metadata` omits the keys, and imports and rollbacks never name any.
+            let rpc = entry
                 .rpc
                 .as_ref()
-                .is_some_and(|rpc| KEY_WRITING_RPCS.contains(&rpc.0.as_slice()));
+                .and_then(|it| Rpc::from_short_name(&it.0));
+            return rpc.is_some_and(|rpc| rpc.row().effect == Effect::ChangesKeys);
         }
         entry.keys_truncated || entry.keys().any(|span| self.overlaps(span))
     }

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
+use holdfast_rpc::{AuditClass, AuditRules, Effect, Row, Rpc};
 use holdfast_runtime::{input, terminal::nearest};
 
 use crate::ranges::KeyRequirements;
@@ -100,44 +101,42 @@ impl Default for Rules {
         // Denied requests are recorded even for these RPCs.
         let denied_rule = Rule {
             outcome: Some(OutcomeClass::Denied),
-            ..built_in(PERIODIC_RPCS, Level::Metadata)
+            ..built_in_for(is_periodic, Level::Metadata)
         };
-        let all = built_in(&[], Level::Metadata);
-        Self::built_in(vec![denied_rule, built_in(PERIODIC_RPCS, Level::None), all])
+        let all = built_in(Level::Metadata);
+        Self::built_in(vec![
+            denied_rule,
+            built_in_for(is_periodic, Level::None),
+            all,
+        ])
     }
 }
 
-/// RPCs that clients and monitors send continuously.
-const PERIODIC_RPCS: &[&str] = &["Lease/LeaseKeepAlive", "Health/*"];
-/// RPCs that change keys or permissions.
-const CHANGES: &[&str] = &[
-    "KV/Put",
-    "KV/DeleteRange",
-    "KV/Txn",
-    "Lease/LeaseRevoke",
-    "Auth/*",
-    "Admin/SetUserLimits",
-    "Admin/SetRoleLimits",
-    "Tenants/*",
-    "Import/*",
-];
-
-/// The RPC with the same effect as `rpc`, if there is one. Its rules apply to `rpc`, too: otherwise
-/// `Lock/Unlock` could delete any key without the record that a rule for `KV/*` requires.
+/// The RPC whose rules also apply to `rpc`.
 fn equivalent_of(rpc: &str) -> Option<&'static str> {
-    match rpc.split_once('/')? {
-        ("Access", "AccessApply") => Some("Auth/UserGrantRole"),
-        ("Access", "AccessExport" | "WhoCan") => Some("Auth/UserList"),
-        ("Election", "Leader") => Some("KV/Range"),
-        ("Election", "Observe") => Some("Watch/Watch"),
-        ("Election" | "Lock", _) => Some("KV/Txn"),
-        _ => None,
+    match Rpc::from_short_name(rpc.as_bytes())?.row().audit_rules {
+        AuditRules::Own => None,
+        AuditRules::Like(other) => Some(other.short_name()),
     }
 }
 
-fn built_in(rpcs: &[&str], level: Level) -> Rule {
+fn is_periodic(row: &Row) -> bool {
+    row.audit == AuditClass::Periodic
+}
+
+/// A rule for the RPCs whose rows are selected.
+fn built_in_for(is_selected: impl Fn(&Row) -> bool, level: Level) -> Rule {
+    let selected = Rpc::ALL.iter().filter(|rpc| is_selected(rpc.row()));
     Rule {
-        rpcs: rpcs.iter().map(|rpc| Pattern::new(rpc)).collect(),
+        rpcs: selected.map(|rpc| Pattern::new(rpc.short_name())).collect(),
+        ..built_in(level)
+    }
+}
+
+/// A rule for all calls.
+fn built_in(level: Level) -> Rule {
+    Rule {
+        rpcs: Vec::new(),
         principals: Vec::new(),
         tenants: Vec::new(),
         outcome: None,
@@ -161,13 +160,16 @@ impl Rules {
     pub fn with_keys() -> Self {
         let denied_rule = Rule {
             outcome: Some(OutcomeClass::Denied),
-            ..built_in(&[], Level::Keys)
+            ..built_in(Level::Keys)
         };
         Self::built_in(vec![
             denied_rule,
-            built_in(PERIODIC_RPCS, Level::None),
-            built_in(CHANGES, Level::Keys),
-            built_in(&[], Level::Metadata),
+            built_in_for(is_periodic, Level::None),
+            built_in_for(
+                |row| row.effect != Effect::Reads || row.audit == AuditClass::Review,
+                Level::Keys,
+            ),
+            built_in(Level::Metadata),
         ])
     }
 
@@ -245,8 +247,9 @@ impl Rules {
         };
         let mut candidates = Vec::new();
         let mut key_requirements = KeyRequirements::default();
+        let equivalent = equivalent_of(rpc);
         for rule in &self.rules {
-            let is_for_equivalent = equivalent_of(rpc).is_some_and(|rpc| any(&rule.rpcs, rpc));
+            let is_for_equivalent = equivalent.is_some_and(|rpc| any(&rule.rpcs, rpc));
             if !(any(&rule.rpcs, rpc) || is_for_equivalent)
                 || !any(&rule.principals, principal)
                 || !(rule.tenants.is_empty() || rule.tenants.iter().any(is_tenant))

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::{key::heading, roles};
 use crate::console::{
-    cluster::{Cluster, Problem, change, read},
+    cluster::{Cluster, Problem, call},
     format,
     html::{self, Section, card, field, note, table},
     names::{escape, shown},
@@ -54,7 +54,7 @@ fn role_links(names: &[String]) -> Markup {
 }
 
 async fn roles_of(cluster: &Cluster, name: String) -> Result<Vec<String>, Status> {
-    match read!(cluster, auth.user_get, pb::AuthUserGetRequest { name }).await {
+    match call!(cluster, auth.user_get, pb::AuthUserGetRequest { name }).await {
         Ok(user) => Ok(user.roles),
         // The user was deleted after the list was read.
         Err(status) if ErrorKind::of(&status) == ErrorKind::UserNotFound => Ok(Vec::new()),
@@ -84,8 +84,8 @@ async fn read_each_name<T, F: Future<Output = Result<T, Status>>>(
 
 async fn all_names(cluster: &Cluster) -> Result<(Vec<String>, Vec<String>), Status> {
     let (users, roles) = tokio::try_join!(
-        read!(cluster, auth.user_list, pb::AuthUserListRequest {}),
-        read!(cluster, auth.role_list, pb::AuthRoleListRequest {}),
+        call!(cluster, auth.user_list, pb::AuthUserListRequest {}),
+        call!(cluster, auth.role_list, pb::AuthRoleListRequest {}),
     )?;
     Ok((users.users, roles.roles))
 }
@@ -114,7 +114,7 @@ struct AccessListing {
 }
 
 async fn list_access(cluster: &Cluster, filter: &str) -> Result<AccessListing, Status> {
-    let export = read!(cluster, access.access_export, AccessExportRequest {}).await?;
+    let export = call!(cluster, access.access_export, AccessExportRequest {}).await?;
     let mut spec = export.spec.unwrap_or_default();
     spec.users.retain(|user| user.name.contains(filter));
     spec.roles.retain(|role| role.name.contains(filter));
@@ -281,7 +281,7 @@ async fn grants(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status>
             key: key.to_vec().into(),
             ..Default::default()
         });
-        let response = read!(cluster, access.who_can, WhoCanRequest { permission }).await?;
+        let response = call!(cluster, access.who_can, WhoCanRequest { permission }).await?;
         is_complete &= response.grantees.len() <= MAX_SEARCHED_NAMES;
         for grantee in response.grantees.into_iter().take(MAX_SEARCHED_NAMES) {
             let grant = grants.entry((grantee.kind, grantee.name)).or_default();
@@ -376,7 +376,7 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
 
 async fn user_limits(context: &Context, name: &str) -> Markup {
     let name = name.to_owned();
-    let limits = read!(
+    let limits = call!(
         context.cluster(),
         admin.get_user_limits,
         GetLimitsRequest { name }
@@ -431,7 +431,7 @@ pub(super) async fn user(context: Context) -> Response {
         // Only root may use CanI for others. Without authentication, it would ignore the roles.
         let rights = if own.identity.is_some() && own.is_admin && !own.is_auth_off {
             let request = pb::AuthUserGetRequest { name: name.clone() };
-            let granted_roles = read!(cluster, auth.user_get, request).await?.roles;
+            let granted_roles = call!(cluster, auth.user_get, request).await?.roles;
             Rights::ask(cluster, &name, granted_roles).await?
         } else {
             Rights::of(cluster, &name).await?
@@ -507,21 +507,21 @@ async fn apply(context: &Context) -> Result<String, Problem> {
                 options: Some(authpb::UserAddOptions { no_password }),
                 ..Default::default()
             };
-            change!(cluster, auth.user_add, request).await?;
+            call!(cluster, auth.user_add, request).await?;
             "added"
         }
         "grant" => {
             let request = pb::AuthUserGrantRoleRequest { user: name, role };
-            change!(cluster, auth.user_grant_role, request).await?;
+            call!(cluster, auth.user_grant_role, request).await?;
             "granted"
         }
         "revoke" => {
             let request = pb::AuthUserRevokeRoleRequest { name, role };
-            change!(cluster, auth.user_revoke_role, request).await?;
+            call!(cluster, auth.user_revoke_role, request).await?;
             "revoked"
         }
         "delete" => {
-            change!(
+            call!(
                 cluster,
                 auth.user_delete,
                 pb::AuthUserDeleteRequest { name }

@@ -13,7 +13,7 @@ use super::{
     keys::folder_of,
 };
 use crate::console::{
-    cluster::{Problem, change},
+    cluster::{Problem, call},
     diff,
     html::{Section, choice, field, note},
     request::Context,
@@ -132,7 +132,7 @@ async fn execute_if_unchanged(
         }],
         failure: Vec::new(),
     };
-    let response = change!(context.cluster(), kv.txn, transaction).await?;
+    let response = call!(context.cluster(), kv.txn, transaction).await?;
     Ok(response.succeeded)
 }
 

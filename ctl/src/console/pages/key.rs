@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::{keys::breadcrumbs, leases};
 use crate::console::{
-    cluster::{Problem, read},
+    cluster::{Problem, call},
     diff, format,
     html::{Section, note},
     names::shown,
@@ -34,7 +34,7 @@ pub(super) async fn get(
         revision,
         ..Default::default()
     };
-    let response = read!(context.cluster(), kv.range, request).await?;
+    let response = call!(context.cluster(), kv.range, request).await?;
     Ok(response.kvs.into_iter().next())
 }
 

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use crate::console::{
-    cluster::{Problem, change, read},
+    cluster::{Problem, call},
     format,
     html::{self, Section, card, field, note, table},
     names::shown,
@@ -41,7 +41,7 @@ async fn time_to_live(
     keys: bool,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    read!(context.cluster(), lease.lease_time_to_live, request).await
+    call!(context.cluster(), lease.lease_time_to_live, request).await
 }
 
 pub(super) async fn list(context: Context) -> Response {
@@ -54,7 +54,7 @@ pub(super) async fn list(context: Context) -> Response {
 }
 
 async fn page(context: &Context) -> Result<Markup, Problem> {
-    let all = read!(
+    let all = call!(
         context.cluster(),
         lease.lease_leases,
         pb::LeaseLeasesRequest {}
@@ -148,7 +148,7 @@ pub(super) async fn revoke(context: Context) -> Response {
         let request = pb::LeaseRevokeRequest {
             id: id_of(&context)?,
         };
-        change!(context.cluster(), lease.lease_revoke, request).await?;
+        call!(context.cluster(), lease.lease_revoke, request).await?;
         Ok("leases?done=revoked".to_owned())
     };
     context.changed(Section::Leases, next.await)

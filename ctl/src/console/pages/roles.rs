@@ -9,7 +9,7 @@ use holdfast_proto::{
 use maud::{Markup, html};
 
 use crate::console::{
-    cluster::{Problem, change, read},
+    cluster::{Problem, call},
     html::{self, Section, card, choice, field, note, table},
     names::{escape, shown},
     request::{Context, link},
@@ -111,7 +111,7 @@ async fn role(context: &Context) -> Result<Markup, Problem> {
     let name = &escape(&role);
     let is_admin = context.rights().await?.is_admin;
     let request = pb::AuthRoleGetRequest { role };
-    let granted = read!(context.cluster(), auth.role_get, request).await?.perm;
+    let granted = call!(context.cluster(), auth.role_get, request).await?.perm;
     let rows = html! {
         @for permission in granted.iter().take(SHOWN_PERMISSIONS) {
             @let key = context.parameter(&permission.key);
@@ -186,13 +186,13 @@ async fn apply(context: &Context) -> Result<String, Problem> {
     let (cluster, name) = (context.cluster(), context.name("name"));
     let done = match context.text("change") {
         "add" => {
-            change!(cluster, auth.role_add, pb::AuthRoleAddRequest { name }).await?;
+            call!(cluster, auth.role_add, pb::AuthRoleAddRequest { name }).await?;
             "added"
         }
         "grant" => {
             let perm = Some(permission(context)?);
             let request = pb::AuthRoleGrantPermissionRequest { name, perm };
-            change!(cluster, auth.role_grant_permission, request).await?;
+            call!(cluster, auth.role_grant_permission, request).await?;
             "granted"
         }
         "revoke" => {
@@ -201,12 +201,12 @@ async fn apply(context: &Context) -> Result<String, Problem> {
                 key: context.key("key")?.into(),
                 range_end: context.key("end")?.into(),
             };
-            change!(cluster, auth.role_revoke_permission, request).await?;
+            call!(cluster, auth.role_revoke_permission, request).await?;
             "revoked"
         }
         "delete" => {
             let request = pb::AuthRoleDeleteRequest { role: name };
-            change!(cluster, auth.role_delete, request).await?;
+            call!(cluster, auth.role_delete, request).await?;
             return Ok("access?done=deleted".to_owned());
         }
         _ => return Err("The form names no change.".into()),

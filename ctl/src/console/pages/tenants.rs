@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use tonic::{Code, Status};
 
 use crate::console::{
-    cluster::{Problem, read},
+    cluster::{Problem, call},
     format,
     html::{self, Section, card, choice, field, note, table},
     names::{escape, message, shown},
@@ -96,7 +96,7 @@ async fn get_tenant(context: &Context, name: String) -> Result<Tenant, Problem> 
         all_members: true,
         ..Default::default()
     };
-    let list = read!(context.cluster(), tenants.tenant_list, request).await;
+    let list = call!(context.cluster(), tenants.tenant_list, request).await;
     let found = list.map_err(explain_error)?.tenants.pop();
     found.ok_or_else(|| "There is no such tenant.".into())
 }
@@ -146,7 +146,7 @@ async fn search(context: &Context) -> Result<SearchPage, Status> {
     };
     let mut listed = 0;
     while listed < MAX_TENANTS {
-        let list = read!(context.cluster(), tenants.tenant_list, request.clone()).await?;
+        let list = call!(context.cluster(), tenants.tenant_list, request.clone()).await?;
         listed += list.tenants.len();
         let is_last_page = !list.more || list.tenants.is_empty();
         for tenant in list.tenants.into_iter().take(TENANTS_PER_REQUEST) {
@@ -184,7 +184,7 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
     let defaults = DefaultLimits::read(context, &rights).await;
     if !is_platform(&rights) {
         let request = TenantGetOwnRequest { all_members: true };
-        let own = read!(context.cluster(), tenants.tenant_get_own, request).await?;
+        let own = call!(context.cluster(), tenants.tenant_get_own, request).await?;
         return Ok(details(&own.tenant.unwrap_or_default(), &defaults));
     }
     let found = search(context).await.map_err(explain_error)?;

@@ -147,11 +147,9 @@ fn auth_code(error: &AuthError) -> Code {
 /// The status for a denied request, with etcd's codes (docs/internals/etcd-behaviour.md §2).
 pub fn denied(denied: Denied) -> Status {
     let code = match denied {
-        Denied::NoPolicy
-        | Denied::NotPermitted
-        | Denied::Disagree
-        | Denied::NeedsCertificate
-        | Denied::Revoked => Code::PermissionDenied,
+        Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate | Denied::Revoked => {
+            Code::PermissionDenied
+        }
         Denied::Unidentified => Code::InvalidArgument,
         Denied::InvalidToken => Code::Unauthenticated,
     };

@@ -68,7 +68,7 @@ fn operation(path: &str, route: &Route) -> Value {
     }
     json!({"post": {
         "operationId": path.replace(['/', '-'], "_"),
-        "summary": route.rpc.trim_start_matches('/'),
+        "summary": route.rpc.row().path.trim_start_matches('/'),
         "tags": [path.split('/').next()],
         "requestBody": {"content": content(reference(&route.request.name))},
         "responses": {

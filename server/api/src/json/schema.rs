@@ -112,11 +112,6 @@ impl Schema {
         self.methods.get(rpc)
     }
 
-    #[cfg(test)]
-    pub(crate) fn rpcs(&self) -> impl Iterator<Item = &str> {
-        self.methods.keys().map(String::as_str)
-    }
-
     fn read(descriptors: &[u8]) -> Option<Schema> {
         let mut files = FileDescriptorSet::decode(descriptors).ok()?.file;
         files.retain(|file| !OMITTED_FILES.contains(&file.name()));

@@ -11,12 +11,12 @@ mod settings;
 
 pub use client::record_refused_client;
 pub use peer::PeerAudit;
-pub use settings::{config, recorded_rpcs, short_name};
+pub use settings::{config, recorded_rpcs};
 
-use holdfast_proto::Rpc;
+use holdfast_proto::rpc::{AuditClass, Effect, Rpc};
 
 use holdfast_audit::{KeySpan, Keys, OutcomeClass, Plan, PlatformAction, Record};
-use holdfast_auth::{KeyRange, Policy, RequiredAccess, Verb};
+use holdfast_auth::{KeyRange, RequiredAccess, Verb};
 use holdfast_login::Identified;
 use holdfast_state::TenantUid;
 use parking_lot::Mutex;
@@ -160,33 +160,11 @@ impl AuditEntry {
     /// Records that the caller is permitted to make the request, and decides whether the call
     /// counts as administration. That must follow authorization, because any client can send an
     /// administrative request that is denied.
-    pub fn mark_authorized(&self, rpc: Rpc, policy: Option<Policy>) {
+    pub fn mark_authorized(&self, rpc: Rpc) {
         let Some(pending) = &self.0 else { return };
-        let is_administration = match rpc {
-            Rpc::UserChangePassword | Rpc::UserGrantRole | Rpc::UserRevokeRole => true,
-            // A request for the list of alarms has no object, nor has an apply without effect.
-            Rpc::Alarm | Rpc::AccessApply => pending.details.lock().object.is_some(),
-            // Monitoring tools poll these RPCs, which would use up their tenant's share of the
-            // space for records of administration.
-            Rpc::UserList
-            | Rpc::AccessExport
-            | Rpc::ListRevocations
-            | Rpc::WhoCan
-            | Rpc::RoleList
-            | Rpc::TenantList
-            | Rpc::TenantGetOwn
-            | Rpc::TenantCertificates
-            | Rpc::ListTokenKeys
-            | Rpc::Hash
-            | Rpc::HashKv
-            | Rpc::ImportStatus => false,
-            // An import makes as many of these calls as its source has writes.
-            Rpc::ImportRows | Rpc::ImportStage => false,
-            _ => matches!(
-                policy,
-                Some(Policy::TenantAdmin | Policy::PlatformAdmin | Policy::Duty(_))
-            ),
-        };
+        let row = rpc.row();
+        let is_administration = row.audit == AuditClass::Administration
+            && (row.effect != Effect::MayChange || pending.details.lock().object.is_some());
         pending
             .is_administration
             .store(is_administration, Ordering::Relaxed);

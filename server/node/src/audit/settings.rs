@@ -18,17 +18,10 @@ const FOLD_INTERVAL: Duration = Duration::from_secs(1);
 /// retained log covers.
 const RETENTION_PERIOD: Duration = Duration::from_secs(86_400);
 
-/// `KV/Put` for `/etcdserverpb.KV/Put`.
-pub fn short_name(rpc: Rpc) -> String {
-    let service = rpc.service();
-    let service = service.rsplit_once('.').map_or(service, |(_, last)| last);
-    format!("{service}/{}", rpc.method())
-}
-
 /// All values of the field `rpc` of a record.
 pub fn recorded_rpcs() -> Vec<String> {
     let others = PEER_RPCS.into_iter().chain([CONNECT]).map(str::to_owned);
-    let of_clients = Rpc::ALL.iter().copied().map(short_name);
+    let of_clients = Rpc::ALL.iter().map(|rpc| rpc.short_name().to_owned());
     of_clients.chain(others).collect()
 }
 

@@ -45,7 +45,7 @@ impl Trace {
                 code: StatusCode::Error.into(),
                 message: CODES[self.code as usize % CODES.len()].to_owned(),
             }),
-            ..self.span(self.rpc.path().trim_start_matches('/'), start, took)
+            ..self.span(self.rpc.row().path.trim_start_matches('/'), start, took)
         };
         for (phase, time) in self.timings.periods.iter().flatten() {
             if *phase != Phase::Other {
@@ -74,8 +74,8 @@ impl Trace {
     fn attributes(&self) -> Vec<KeyValue> {
         let mut attributes = vec![
             text("rpc.system", "grpc"),
-            text("rpc.service", self.rpc.service()),
-            text("rpc.method", self.rpc.method()),
+            text("rpc.service", self.rpc.row().service),
+            text("rpc.method", self.rpc.row().method),
             number("rpc.grpc.status_code", self.code as u64),
             text("holdfast.tenant", &self.tenant),
         ];

@@ -1,12 +1,12 @@
 //! Runs the work of a call, and records its result in the audit log, the metrics and the reports.
 
-use super::{Call, policy_of};
+use super::Call;
 use crate::calls::audit::CallAudit;
 use crate::calls::report::{FinishedCall, Reporter};
-use crate::calls::request_kind::waits_for_clients;
+use crate::calls::stream::StreamGuard;
 use holdfast_auth::{Caller, Policy};
 use holdfast_login::AuthenticatedBy;
-use holdfast_proto::{Rpc, RpcKind};
+use holdfast_proto::rpc::{Kind, Rpc, Streaming};
 use holdfast_runtime::traces::Timeline;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Call<'_> {
         let (now, config) = (self.started_at + took, &self.connection.node().config);
         let waited = Timeline::arrival().map_or(took, |at| now.saturating_duration_since(at));
         // Logins are slow on purpose.
-        let may_be_slow = self.rpc == Rpc::Authenticate || waits_for_clients(self.rpc);
+        let may_be_slow = self.rpc == Rpc::Authenticate || self.rpc.row().kind == Kind::KeyWait;
         let is_slow = waited > config.warning_unary_request_duration && !may_be_slow;
         // Clients without an identity must not use up the tenant's reports.
         if (is_slow || self.trace.is_some())
@@ -90,14 +90,16 @@ impl Call<'_> {
         }
     }
 
-    /// Opens a stream like [`Call::run`], but a success does not end the call yet.
+    /// Opens a stream like [`Call::run`], but after a success the call lasts until the guard is
+    /// dropped.
     ///
     /// # Errors
     /// The error of `open`, or of the checks before it.
     pub(crate) async fn open<T>(
         &self,
         open: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
+    ) -> Result<(T, StreamGuard), Status> {
+        let guard = self.guard();
         let cancellation = CancellationGuard(Some(self));
         let result = match self.check().await {
             Ok(()) => {
@@ -108,7 +110,7 @@ impl Call<'_> {
         };
         cancellation.disarm();
         self.record(result.as_ref().err(), self.started_at.elapsed());
-        result
+        guard.unless_failed(result)
     }
 
     /// Opens a stream whose requests are authorized one by one.
@@ -116,14 +118,19 @@ impl Call<'_> {
     /// # Errors
     /// This member is a learner, the client requires a leader and there is none, or the audit log
     /// is unavailable.
-    pub(crate) async fn open_unidentified(&self) -> Result<(), Status> {
-        self.check_member().await?;
-        self.check_audit().await
+    pub(crate) async fn open_unidentified(&self) -> Result<StreamGuard, Status> {
+        let guard = self.guard();
+        let checks = async {
+            self.check_login()?;
+            self.check_member().await?;
+            self.check_audit().await
+        };
+        guard.unless_failed(checks.await).map(|((), guard)| guard)
     }
 
     fn record(&self, error: Option<&Status>, took: Duration) {
         if let Some(reason) = self.reason.as_ref().filter(|_| self.has_token)
-            && policy_of(self.rpc) != Some(Policy::Public)
+            && self.rpc.row().policy != Policy::Public
         {
             // Add the reason for a refused token. The record has no principal, and the error is the
             // same for all tokens.
@@ -149,7 +156,7 @@ impl Drop for CancellationGuard<'_, '_> {
         let status =
             Status::cancelled("the client canceled the request, which may have been carried out");
         let took = call.started_at.elapsed();
-        if call.rpc.kind() == RpcKind::Unary {
+        if call.rpc.row().streaming == Streaming::Unary {
             call.count_handled(status.code(), took);
             call.report(Some(&status), took);
         }

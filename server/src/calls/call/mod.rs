@@ -1,14 +1,17 @@
 //! One call: authentication, authorization, audit log and metrics.
 //!
-//! Every handler follows these steps:
+//! Every unary call follows these steps, of which the dispatcher runs all but the third:
 //!
 //! 1. [`Call::begin`] authenticates the caller, and starts the audit record. It never fails: errors
 //!    are kept for the next step, so that they are audited, too.
-//! 2. [`Call::run`] checks that this member may serve the call, and runs the handler's work.
-//! 3. That work calls [`Call::authorize`] before it reads or proposes anything.
+//! 2. [`Call::run`] checks that this member may serve the call, and awaits the handler.
+//! 3. The handler calls [`Call::authorize`] before it reads or proposes anything.
 //! 4. `run` records the result in the audit log and the metrics.
 //!
-//! Streams use [`Call::begin_stream`] and [`Call::open`] instead.
+//! A handler that names the object of its audit record is no `async fn`: it does so before it
+//! returns its future, so that a call which step 2 refuses has the object, too.
+//!
+//! Streams begin with [`Call::begin_stream`], and their handlers call [`Call::open`].
 
 mod execution;
 
@@ -17,26 +20,25 @@ use super::connection::Connection;
 use super::index_load::{load_index, pin_index};
 use super::payer::Payer;
 use super::report::Reporter;
-use super::request_kind::{
-    is_administration, is_cluster_status, is_served_in_quarantine, request_kind,
-};
+use super::request_kind::{is_served_in_quarantine, request_kind};
 use super::stream::{StreamGuard, StreamSlot};
 use super::tasks::boxed;
 use holdfast_api::grpc::status;
 use holdfast_auth::{
-    AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
+    AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb,
 };
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_login::{AuthenticatedBy, Identified, token_of};
 use holdfast_node::audit::AuditEntry;
-use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
+use holdfast_proto::rpc::{Kind, ServedBy, Streaming};
+use holdfast_proto::{MIGRATION_HEADER, Rpc};
 use holdfast_runtime::shares::{Account, Charge, Resource, units};
 use holdfast_runtime::traces::{Phase, TraceContext, during, enter};
 use holdfast_state::{IndexPin, RequestKind, ServingState};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
@@ -44,17 +46,11 @@ use tonic::{Code, Request, Status};
 /// The header of clients that want an error instead of a wait when there is no leader.
 static HAS_LEADER: http::HeaderName = http::HeaderName::from_static("hasleader");
 
-/// The policy of an RPC.
-pub(crate) fn policy_of(rpc: Rpc) -> Option<Policy> {
-    static TABLE: LazyLock<Vec<Option<Policy>>> =
-        LazyLock::new(|| Rpc::ALL.iter().map(|rpc| policy(rpc.path())).collect());
-    TABLE.get(rpc as usize).copied().flatten()
-}
-
 /// A call in progress.
 pub(crate) struct Call<'a> {
     pub(super) connection: &'a Arc<Connection>,
     pub(super) rpc: Rpc,
+    metadata: MetadataMap,
     started_at: Instant,
     identity: Result<Arc<Identified>, Denied>,
     /// Why `identity` is an error, if the client may know.
@@ -76,7 +72,7 @@ pub(crate) struct Call<'a> {
     /// See [`MIGRATION_HEADER`].
     is_migration: bool,
     /// Whether learners serve the call, too.
-    is_local_read: bool,
+    is_local_read: AtomicBool,
     index_pin: Option<IndexPin<'a>>,
     /// [`holdfast_state::Quarantine::changes`] at the start of the call.
     quarantine_changes: u64,
@@ -93,8 +89,8 @@ impl<'a> Call<'a> {
         request: Request<M>,
     ) -> (Call<'a>, M) {
         let (metadata, _, wire) = request.into_parts();
-        let mut call = Call::new(connection, rpc, &metadata).await;
-        call.trace = Reporter::new(connection).sample(&metadata);
+        let mut call = Call::new(connection, rpc, metadata).await;
+        call.trace = Reporter::new(connection).sample(&call.metadata);
         let metrics = &connection.metrics.calls;
         metrics.count_started(rpc);
         metrics.count_received(rpc, 1);
@@ -103,11 +99,12 @@ impl<'a> Call<'a> {
     }
 
     /// Starts a streaming call. A [`crate::calls::stream::StreamGuard`] counts its end.
-    pub(crate) async fn begin_stream(
+    pub(crate) async fn begin_stream<M>(
         connection: &'a Arc<Connection>,
         rpc: Rpc,
-        metadata: &MetadataMap,
-    ) -> Call<'a> {
+        request: Request<M>,
+    ) -> (Call<'a>, M) {
+        let (metadata, _, input) = request.into_parts();
         let mut call = Call::new(connection, rpc, metadata).await;
         let resource = match rpc {
             Rpc::LeaseKeepAlive => Resource::KeepAliveStreams,
@@ -118,7 +115,7 @@ impl<'a> Call<'a> {
             Err(over) => call.early_error = Some(over_share(over)),
         }
         connection.metrics.calls.count_started(rpc);
-        call
+        (call, input)
     }
 
     /// Authenticates the caller of an RPC. For the cluster's status, a valid certificate suffices
@@ -130,7 +127,7 @@ impl<'a> Call<'a> {
     ) -> Result<Arc<Identified>, Denied> {
         let identity = connection.identify(metadata.as_ref());
         if matches!(identity, Err(Denied::NotPermitted))
-            && is_cluster_status(rpc)
+            && rpc.row().kind == Kind::ClusterStatus
             && let Some(holder) = connection.identity.without_user(metadata.as_ref())
         {
             return Ok(holder);
@@ -139,10 +136,10 @@ impl<'a> Call<'a> {
     }
 
     /// Authenticates the caller.
-    async fn new(connection: &'a Arc<Connection>, rpc: Rpc, metadata: &MetadataMap) -> Call<'a> {
+    async fn new(connection: &'a Arc<Connection>, rpc: Rpc, metadata: MetadataMap) -> Call<'a> {
         let started_at = Instant::now();
         enter(Phase::Other, started_at);
-        let is_public = policy_of(rpc) == Some(Policy::Public);
+        let is_public = rpc.row().policy == Policy::Public;
         let (mut early_error, quarantine_changes) = (None, connection.tenant.quarantine.changes());
         // After a start, wait until the tenant is loaded. Keep-alives do not wait: the leader
         // executes them, and its leases expire meanwhile.
@@ -155,7 +152,7 @@ impl<'a> Call<'a> {
                 .err()
                 .map(|error| connection.propose_error_status(error));
         }
-        let mut identity = Call::identify_for(connection, rpc, metadata);
+        let mut identity = Call::identify_for(connection, rpc, &metadata);
         let may_be_outdated = matches!(
             identity,
             Err(Denied::InvalidToken
@@ -167,7 +164,7 @@ impl<'a> Call<'a> {
             // Another member may have just created the user, changed the password, or enabled
             // authentication.
             early_error = connection.catch_up(rpc).await.err();
-            identity = Call::identify_for(connection, rpc, metadata);
+            identity = Call::identify_for(connection, rpc, &metadata);
         }
         // An OpenID Connect token may be signed by a key that this member has not fetched yet.
         if matches!(identity, Err(Denied::InvalidToken))
@@ -176,7 +173,7 @@ impl<'a> Call<'a> {
             && let Some(found) = boxed(connection.look_up_key(metadata.as_ref())).await
         {
             early_error = found.err();
-            identity = Call::identify_for(connection, rpc, metadata);
+            identity = Call::identify_for(connection, rpc, &metadata);
         }
         let is_token_outdated = matches!(identity, Err(Denied::InvalidToken))
             && connection.is_outdated(metadata.as_ref());
@@ -219,11 +216,12 @@ impl<'a> Call<'a> {
                 .serving
                 .permits(RequestKind::LinearizableRead)
                 && metadata.contains_key(MIGRATION_HEADER),
-            is_local_read: matches!(rpc, Rpc::Status | Rpc::Snapshot),
+            is_local_read: AtomicBool::new(rpc.row().served_by == ServedBy::AnyMember),
             index_pin: pin_index(connection, rpc),
             quarantine_changes,
             entry,
             trace: None,
+            metadata,
         }
     }
 
@@ -243,8 +241,17 @@ impl<'a> Call<'a> {
     }
 
     /// Marks the call as a read of this member's local state, which learners serve, too.
-    pub(crate) fn mark_local_read(&mut self) {
-        self.is_local_read = true;
+    pub(crate) fn mark_local_read(&self) {
+        self.is_local_read.store(true, Ordering::Relaxed);
+    }
+
+    fn is_local_read(&self) -> bool {
+        self.is_local_read.load(Ordering::Relaxed)
+    }
+
+    /// The headers of the request.
+    pub(crate) fn metadata(&self) -> &MetadataMap {
+        &self.metadata
     }
 
     /// The caller.
@@ -283,8 +290,7 @@ impl<'a> Call<'a> {
         }
         // Public RPCs neither reveal nor change data, so an expired token is no reason to reject
         // them. But a revoked certificate must not try passwords.
-        if policy_of(self.rpc) != Some(Policy::Public)
-            || matches!(self.identity, Err(Denied::Revoked))
+        if self.rpc.row().policy != Policy::Public || matches!(self.identity, Err(Denied::Revoked))
         {
             self.identity()?;
         }
@@ -307,7 +313,7 @@ impl<'a> Call<'a> {
         if node.is_revoked() && self.rpc != Rpc::Status {
             return Err(status::revoked());
         }
-        if !self.is_local_read && node.is_learner() {
+        if !self.is_local_read() && node.is_learner() {
             // A removed member is about to stop, so send clients to another one.
             let members = node.state.tenants.members();
             return Err(if members.is_removed(node.identity.member) {
@@ -356,11 +362,13 @@ impl<'a> Call<'a> {
     fn spend_units(&self) -> Result<(), Status> {
         let is_exempt = || match self.rpc {
             Rpc::LeaseKeepAlive | Rpc::Authenticate => true,
-            rpc if is_administration(rpc) => self.identity.as_ref().is_ok_and(|identity| {
-                let auth = self.connection.tenant.auth();
-                let access = auth.access(&identity.caller);
-                access.is_ok_and(|access| access.is_admin() || access.is_platform_admin())
-            }),
+            rpc if rpc.row().kind.is_free_for_administrators() => {
+                self.identity.as_ref().is_ok_and(|identity| {
+                    let auth = self.connection.tenant.auth();
+                    let access = auth.access(&identity.caller);
+                    access.is_ok_and(|access| access.is_admin() || access.is_platform_admin())
+                })
+            }
             _ => false,
         };
         match self.connection.check_units(self.account()) {
@@ -390,8 +398,8 @@ impl<'a> Call<'a> {
             self.connection.leave_source()?;
         }
         let (traffic, tenant) = (&self.connection.traffic, &self.connection.tenant);
-        let streams = match self.rpc.kind() {
-            RpcKind::Unary => Ok(()),
+        let streams = match self.rpc.row().streaming {
+            Streaming::Unary => Ok(()),
             _ => traffic.check_streams(tenant),
         };
         streams
@@ -400,7 +408,7 @@ impl<'a> Call<'a> {
     }
 
     /// Counts the stream of this call until the result is dropped.
-    pub(crate) fn guard(&self) -> StreamGuard {
+    fn guard(&self) -> StreamGuard {
         let traffic = &self.connection.traffic;
         StreamGuard {
             open: self.counts_for_tenant().then(|| traffic.open_stream()),
@@ -453,11 +461,11 @@ impl<'a> Call<'a> {
     ) -> Result<Authorized<T>, Status> {
         // Catch up before a denial, because another member may just have granted the permission. A
         // read of local state is authorized by local state.
-        if !self.is_local_read && self.connection.may_lag() && self.lacks_permission(&request) {
+        if !self.is_local_read() && self.connection.may_lag() && self.lacks_permission(&request) {
             self.connection.linearizable().await?;
         }
         let authorized = self.authorize_now(request)?;
-        self.entry.mark_authorized(self.rpc, policy_of(self.rpc));
+        self.entry.mark_authorized(self.rpc);
         self.check_audit().await?;
         Ok(authorized)
     }
@@ -497,7 +505,7 @@ impl<'a> Call<'a> {
         if !auth.is_enabled()
             || self.has_token
             || !self.identity.as_ref().is_ok_and(is_unchecked)
-            || policy_of(self.rpc) == Some(Policy::Public)
+            || self.rpc.row().policy == Policy::Public
         {
             return Ok(None);
         }
@@ -514,10 +522,10 @@ impl<'a> Call<'a> {
         caller: &Caller,
         request: T,
     ) -> Result<Authorized<T>, Status> {
-        let policy = policy_of(self.rpc);
+        let policy = self.rpc.row().policy;
         auth.authorize_or(caller, policy, request, |denied, request| {
             let reason = || {
-                let missing = auth.access(caller).ok()?.missing(policy?, request)?;
+                let missing = auth.access(caller).ok()?.missing(policy, request)?;
                 Some(format!(
                     "user {} {missing}",
                     self.identity().ok()?.name.as_ref()?
@@ -556,9 +564,10 @@ impl<'a> Call<'a> {
 
     /// Whether the caller is authenticated, but this member's state does not permit the request.
     fn lacks_permission(&self, request: &impl RequiredAccess) -> bool {
-        let (Ok(identity), Some(policy)) = (&self.identity, policy_of(self.rpc)) else {
+        let Ok(identity) = &self.identity else {
             return false;
         };
+        let policy = self.rpc.row().policy;
         let auth = self.connection.tenant.auth();
         let access = auth.access(&identity.caller);
         access.and_then(|access| access.permits(policy, request)) == Err(Denied::NotPermitted)
@@ -569,7 +578,7 @@ impl<'a> Call<'a> {
         let anonymous;
         let caller = match &self.identity {
             Ok(identity) => &identity.caller,
-            Err(denied) if policy_of(self.rpc) != Some(Policy::Public) => {
+            Err(denied) if self.rpc.row().policy != Policy::Public => {
                 return Err(status::denied(*denied));
             }
             Err(_) => {

@@ -6,7 +6,7 @@
 use super::change_records::{self, ChangeRecord};
 use super::{AccessService, full_scan_cost};
 use crate::calls::audit::CallAudit;
-use crate::calls::call::{Call, policy_of};
+use crate::calls::call::Call;
 use crate::calls::changes::write_begin_records;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{background_failed, refuse};
@@ -29,7 +29,7 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The memory of a decoded field, which may have only two bytes in the request. A long read
 /// reserves twice this.
@@ -89,41 +89,38 @@ struct ApplyPlan {
 impl AccessService<'_> {
     pub(crate) async fn apply(
         &self,
-        request: Request<EncodedApply>,
+        call: &Call<'_>,
+        wire: EncodedApply,
     ) -> Result<EncodedResponse<pb::AccessApplyResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::AccessApply, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            // A dry run needs only what the RPC's policy demands. A real apply needs root.
-            let role = if wire.dry_run {
-                RequiredRole::Any
-            } else {
-                RequiredRole::Admin
-            };
-            call.authorize(RoleOnly(role)).await?;
-            let (auth, identity, wire) = (self.auth(), call.identity()?.clone(), Arc::new(wire));
-            let mut cost = full_scan_cost(&auth);
-            cost.bytes += 4 * wire.encoded_len() as u64;
-            call.account().spend(cost.keys);
-            // Plan on a blocking thread. After `TooLong`, `read_long` retries with more memory.
-            let read = |connection: Arc<Connection>, bytes_max| {
-                let (auth, identity, wire) = (auth.clone(), identity.clone(), wire.clone());
-                move || match cost.bytes + wire.field_count() * FIELD_BYTES {
-                    bytes if bytes > bytes_max => Err(ReadFailure::TooLong(bytes)),
-                    _ => Ok(plan(&connection, &auth, &identity.caller, &wire)?),
-                }
-            };
-            let (plan, reservation) = self.reader.read_long(cost, read).await?;
-            let Some((change, summary)) = plan.change else {
-                return Ok(plan.response.with_reservation(reservation));
-            };
-            call.audit().set_object(&summary);
-            let command = call.authorize_change(Command::Auth(change)).await?;
-            self.commit_recorded(&call, Rpc::AccessApply, command, plan.records)
-                .await?;
-            Ok(plan.response.with_reservation(reservation))
-        })
-        .await
+        self.connection.linearizable().await?;
+        // A dry run needs only what the RPC's policy demands. A real apply needs root.
+        let role = if wire.dry_run {
+            RequiredRole::Any
+        } else {
+            RequiredRole::Admin
+        };
+        call.authorize(RoleOnly(role)).await?;
+        let (auth, identity, wire) = (self.auth(), call.identity()?.clone(), Arc::new(wire));
+        let mut cost = full_scan_cost(&auth);
+        cost.bytes += 4 * wire.encoded_len() as u64;
+        call.account().spend(cost.keys);
+        // Plan on a blocking thread. After `TooLong`, `read_long` retries with more memory.
+        let read = |connection: Arc<Connection>, bytes_max| {
+            let (auth, identity, wire) = (auth.clone(), identity.clone(), wire.clone());
+            move || match cost.bytes + wire.field_count() * FIELD_BYTES {
+                bytes if bytes > bytes_max => Err(ReadFailure::TooLong(bytes)),
+                _ => Ok(plan(&connection, &auth, &identity.caller, &wire)?),
+            }
+        };
+        let (plan, reservation) = self.reader.read_long(cost, read).await?;
+        let Some((change, summary)) = plan.change else {
+            return Ok(plan.response.with_reservation(reservation));
+        };
+        call.audit().set_object(&summary);
+        let command = call.authorize_change(Command::Auth(change)).await?;
+        self.commit_recorded(call, Rpc::AccessApply, command, plan.records)
+            .await?;
+        Ok(plan.response.with_reservation(reservation))
     }
 
     /// Commits a command between the begin and end records of each of its changes.
@@ -288,7 +285,7 @@ async fn audit_entries(
             entry.set_long_object(&record.object);
             entry.set_related_keys(|| record.keys.iter().cloned());
             entry.set_required_access(&PolicyOnly);
-            entry.mark_authorized(rpc, policy_of(rpc));
+            entry.mark_authorized(rpc);
             entries.push(entry);
         }
         tokio::task::yield_now().await;

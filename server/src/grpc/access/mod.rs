@@ -19,11 +19,11 @@ use holdfast_auth::{
 };
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::AuthenticatedBy;
-use holdfast_proto::{Rpc, admin as pb, authpb};
+use holdfast_proto::{admin as pb, authpb};
 use holdfast_state::Refusal;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tonic::{Request, Status};
+use tonic::Status;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most key ranges that a `CanI` response lists as not permitted.
@@ -51,93 +51,84 @@ impl<'a> AccessService<'a> {
 
     pub(crate) async fn export(
         &self,
-        request: Request<pb::AccessExportRequest>,
+        call: &Call<'_>,
+        _: pb::AccessExportRequest,
     ) -> Result<EncodedResponse<pb::AccessExportResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::AccessExport, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
-            let auth = self.auth();
-            let cost = full_scan_cost(&auth);
-            let read = move |connection: &Arc<Connection>| {
-                Ok(pb::AccessExportResponse {
-                    spec: Some(access_spec::to_wire(&auth.spec())),
-                    auth_revision: auth.revision(),
-                    tenant: connection.tenant_name.to_string(),
-                })
-            };
-            self.reader.read_list(cost, read).await
-        })
-        .await
+        self.connection.linearizable().await?;
+        call.authorize(PolicyOnly).await?;
+        let auth = self.auth();
+        let cost = full_scan_cost(&auth);
+        let read = move |connection: &Arc<Connection>| {
+            Ok(pb::AccessExportResponse {
+                spec: Some(access_spec::to_wire(&auth.spec())),
+                auth_revision: auth.revision(),
+                tenant: connection.tenant_name.to_string(),
+            })
+        };
+        self.reader.read_list(cost, read).await
     }
 
     pub(crate) async fn who_am_i(
         &self,
-        request: Request<pb::WhoAmIRequest>,
+        call: &Call<'_>,
+        _: pb::WhoAmIRequest,
     ) -> Result<EncodedResponse<pb::WhoAmIResponse>, Status> {
-        let (mut call, _) = Call::begin(self.connection, Rpc::WhoAmI, request).await;
-        // The console needs this RPC even when the cluster has no quorum.
-        call.mark_local_read();
-        call.run(async {
-            if self.connection.may_lag() && self.connection.node().raft.status.leader() != 0 {
-                // Try to catch up, but use the local state if that fails.
-                let _ =
-                    tokio::time::timeout(CATCH_UP_TIMEOUT, self.connection.linearizable()).await;
-            }
-            call.authorize(PolicyOnly).await?;
-            let (identity, auth) = (call.identity()?, self.auth());
-            let access = auth.access(&identity.caller).map_err(status::denied)?;
-            let certificate = self
-                .connection
-                .certificate
-                .as_ref()
-                .filter(|_| identity.authenticated_by == AuthenticatedBy::Certificate);
-            let certified_until =
-                certificate.and_then(|it| it.not_after.duration_since(UNIX_EPOCH).ok());
-            let oidc = match identity.caller.principal() {
-                Caller::Oidc(caller) => Some(caller),
-                _ => None,
-            };
-            let method = match identity.authenticated_by {
-                AuthenticatedBy::Nothing => "none",
-                AuthenticatedBy::Certificate => "certificate",
-                AuthenticatedBy::Token => "token",
-                AuthenticatedBy::External => "oidc",
-            };
-            Ok(self.reader.respond(pb::WhoAmIResponse {
-                tenant: self.connection.tenant_name.to_string(),
-                user: identity.name.as_deref().unwrap_or_default().to_owned(),
-                roles: access.roles().into_iter().map(str::to_owned).collect(),
-                method: method.to_owned(),
-                expires_at_unix: identity
-                    .expires_at
-                    .unwrap_or(certified_until.unwrap_or_default().as_secs()),
-                auth_enabled: auth.is_enabled(),
-                issuer: oidc
-                    .and_then(|caller| auth.issuer_of(caller))
-                    .map_or_else(String::new, |(issuer, _)| issuer.url.to_string()),
-                groups: oidc
-                    .iter()
-                    .flat_map(|caller| &caller.groups)
-                    .map(ToString::to_string)
-                    .collect(),
-            }))
-        })
-        .await
+        if self.connection.may_lag() && self.connection.node().raft.status.leader() != 0 {
+            // Try to catch up, but use the local state if that fails.
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.connection.linearizable()).await;
+        }
+        call.authorize(PolicyOnly).await?;
+        let (identity, auth) = (call.identity()?, self.auth());
+        let access = auth.access(&identity.caller).map_err(status::denied)?;
+        let certificate = self
+            .connection
+            .certificate
+            .as_ref()
+            .filter(|_| identity.authenticated_by == AuthenticatedBy::Certificate);
+        let certified_until =
+            certificate.and_then(|it| it.not_after.duration_since(UNIX_EPOCH).ok());
+        let oidc = match identity.caller.principal() {
+            Caller::Oidc(caller) => Some(caller),
+            _ => None,
+        };
+        let method = match identity.authenticated_by {
+            AuthenticatedBy::Nothing => "none",
+            AuthenticatedBy::Certificate => "certificate",
+            AuthenticatedBy::Token => "token",
+            AuthenticatedBy::External => "oidc",
+        };
+        Ok(self.reader.respond(pb::WhoAmIResponse {
+            tenant: self.connection.tenant_name.to_string(),
+            user: identity.name.as_deref().unwrap_or_default().to_owned(),
+            roles: access.roles().into_iter().map(str::to_owned).collect(),
+            method: method.to_owned(),
+            expires_at_unix: identity
+                .expires_at
+                .unwrap_or(certified_until.unwrap_or_default().as_secs()),
+            auth_enabled: auth.is_enabled(),
+            issuer: oidc
+                .and_then(|caller| auth.issuer_of(caller))
+                .map_or_else(String::new, |(issuer, _)| issuer.url.to_string()),
+            groups: oidc
+                .iter()
+                .flat_map(|caller| &caller.groups)
+                .map(ToString::to_string)
+                .collect(),
+        }))
     }
 
-    pub(crate) async fn can_i(
+    pub(crate) fn can_i(
         &self,
-        request: Request<pb::CanIRequest>,
-    ) -> Result<EncodedResponse<pb::CanIResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::CanI, request).await;
+        call: &Call<'_>,
+        wire: pb::CanIRequest,
+    ) -> impl Future<Output = Result<EncodedResponse<pb::CanIResponse>, Status>> {
         call.audit().set_object(&wire.user);
-        call.run(async {
+        async move {
             let role = match &*wire.user {
                 "" => RequiredRole::Any,
                 name => RequiredRole::AuditorOrUser(name),
             };
-            let queried = self.authorize_query(&call, wire.permission, role).await?;
+            let queried = self.authorize_query(call, wire.permission, role).await?;
             let auth = self.auth();
             let caller = match &*wire.user {
                 "" => call.identity()?.caller.clone(),
@@ -162,43 +153,39 @@ impl<'a> AccessService<'a> {
                 })
             };
             self.reader.read_list(cost, read).await
-        })
-        .await
+        }
     }
 
     pub(crate) async fn who_can(
         &self,
-        request: Request<pb::WhoCanRequest>,
+        call: &Call<'_>,
+        wire: pb::WhoCanRequest,
     ) -> Result<EncodedResponse<pb::WhoCanResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::WhoCan, request).await;
-        call.run(async {
-            let queried = self
-                .authorize_query(&call, wire.permission, RequiredRole::Any)
-                .await?;
-            let auth = self.auth();
-            let cost = full_scan_cost(&auth);
-            let read = move |_: &Arc<Connection>| {
-                let grantees = auth
-                    .grantees(&queried)
-                    .into_iter()
-                    .map(|grantee| pb::Grantee {
-                        kind: String::from(match grantee.kind {
-                            GranteeKind::User => "user",
-                            GranteeKind::Subject => "subject",
-                            GranteeKind::Group => "group",
-                        }),
-                        name: grantee.name,
-                        roles: grantee.roles,
-                        partial: grantee.is_partial,
-                    });
-                Ok(pb::WhoCanResponse {
-                    grantees: grantees.collect(),
-                    auth_enabled: auth.is_enabled(),
-                })
-            };
-            self.reader.read_list(cost, read).await
-        })
-        .await
+        let queried = self
+            .authorize_query(call, wire.permission, RequiredRole::Any)
+            .await?;
+        let auth = self.auth();
+        let cost = full_scan_cost(&auth);
+        let read = move |_: &Arc<Connection>| {
+            let grantees = auth
+                .grantees(&queried)
+                .into_iter()
+                .map(|grantee| pb::Grantee {
+                    kind: String::from(match grantee.kind {
+                        GranteeKind::User => "user",
+                        GranteeKind::Subject => "subject",
+                        GranteeKind::Group => "group",
+                    }),
+                    name: grantee.name,
+                    roles: grantee.roles,
+                    partial: grantee.is_partial,
+                });
+            Ok(pb::WhoCanResponse {
+                grantees: grantees.collect(),
+                auth_enabled: auth.is_enabled(),
+            })
+        };
+        self.reader.read_list(cost, read).await
     }
 
     /// Authorizes a `CanI` or `WhoCan` query, and returns the permission that it asks about.

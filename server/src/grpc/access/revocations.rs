@@ -16,13 +16,13 @@ use holdfast_auth::{AuthChange, AuthError, AuthState, Revocation, RevocationTarg
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::unix_now;
 use holdfast_node::admission::detached::detached;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_runtime::shares::Resource;
 use holdfast_state::{Command, DEFAULT_TENANT, Refusal};
 use holdfast_storage::TenantId;
 use prost::Message;
 use std::sync::Arc;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The longest description that fits into the object of an audit record.
 const DESCRIPTION_BYTES_MAX: usize = 2_000;
@@ -138,36 +138,46 @@ fn removes(wanted: &RevocationTarget, entry: &RevocationTarget) -> bool {
 impl AccessService<'_> {
     pub(crate) async fn revoke(
         &self,
-        request: Request<EncodedTargets>,
+        call: &Call<'_>,
+        wire: EncodedTargets,
     ) -> Result<EncodedResponse<pb::RevokeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Revoke, request).await;
-        call.run(async {
-            call.check_policy().await?;
-            self.connection.linearizable().await?;
-            let (auth, identity, now) = (self.auth(), call.identity()?, unix_now());
-            let targets = wire.parse(&auth, now)?;
-            call.account().spend(targets.len() as u64);
-            call.audit().set_long_object(&match describe(targets.iter()) {
+        call.check_policy().await?;
+        self.connection.linearizable().await?;
+        let (auth, identity, now) = (self.auth(), call.identity()?, unix_now());
+        let targets = wire.parse(&auth, now)?;
+        call.account().spend(targets.len() as u64);
+        call.audit()
+            .set_long_object(&match describe(targets.iter()) {
                 all if all.len() <= DESCRIPTION_BYTES_MAX => all,
-                _ => format!("{} and {} more", describe(targets.iter().take(1)), targets.len() - 1),
+                _ => format!(
+                    "{} and {} more",
+                    describe(targets.iter().take(1)),
+                    targets.len() - 1
+                ),
             });
-            self.check_targets(&auth, &targets, &wire)?;
-            let changed = targets.iter().filter(|target| !auth.has_revoked(target)).count();
-            let revoked_by = identity.name.clone().unwrap_or_default();
-            let entries = targets.into_iter().map(|target| Revocation { target, revoked_at: now, revoked_by: revoked_by.clone() });
-            let change = AuthChange::Revoke(entries.collect());
-            let mut next = AuthState::clone(&auth);
-            next.apply(&change).map_err(|error| refuse(Refusal::Auth(error)))?;
-            // Only the caller has proven that it has credentials, so it may be the last
-            // administrator.
-            if !wire.force && next.check_certificate(&identity.caller).is_err() {
-                return Err(Status::failed_precondition(
-                    "etcdserver: this would revoke your own certificate, and could lock out the last administrator: connect with another one, which for --all-of must be newer than --issued-before, or confirm `cert revoke` with --force",
-                ));
-            }
-            self.commit_list(&call, change, changed).await
-        })
-        .await
+        self.check_targets(&auth, &targets, &wire)?;
+        let changed = targets
+            .iter()
+            .filter(|target| !auth.has_revoked(target))
+            .count();
+        let revoked_by = identity.name.clone().unwrap_or_default();
+        let entries = targets.into_iter().map(|target| Revocation {
+            target,
+            revoked_at: now,
+            revoked_by: revoked_by.clone(),
+        });
+        let change = AuthChange::Revoke(entries.collect());
+        let mut next = AuthState::clone(&auth);
+        next.apply(&change)
+            .map_err(|error| refuse(Refusal::Auth(error)))?;
+        // Only the caller has proven that it has credentials, so it may be the last
+        // administrator.
+        if !wire.force && next.check_certificate(&identity.caller).is_err() {
+            return Err(Status::failed_precondition(
+                "etcdserver: this would revoke your own certificate, and could lock out the last administrator: connect with another one, which for --all-of must be newer than --issued-before, or confirm `cert revoke` with --force",
+            ));
+        }
+        self.commit_list(call, change, changed).await
     }
 
     /// Checks that the tenant knows the CA, user or issuer of each target. A revocation in the
@@ -237,44 +247,40 @@ impl AccessService<'_> {
 
     pub(crate) async fn unrevoke(
         &self,
-        request: Request<EncodedTargets>,
+        call: &Call<'_>,
+        wire: EncodedTargets,
     ) -> Result<EncodedResponse<pb::RevokeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Unrevoke, request).await;
-        call.run(async {
-            call.check_policy().await?;
-            self.connection.linearizable().await?;
-            let auth = self.auth();
-            let targets = wire.parse(&auth, unix_now())?;
-            // Removed entries leave no trace in the list, so the audit record must name each
-            // target.
-            let description = describe(targets.iter());
-            if description.len() > DESCRIPTION_BYTES_MAX && targets.len() > 1 {
-                return Err(invalid(
-                    "one audit record cannot name all targets; send fewer",
-                ));
-            }
-            call.audit().set_long_object(&description);
-            call.account().spend(auth.revocations().len() as u64);
-            let find = move || {
-                let listed = auth.revocations().map(|entry| &entry.target);
-                let found =
-                    listed.filter(|entry| targets.iter().any(|wanted| removes(wanted, entry)));
-                Arc::<[_]>::from_iter(found.map(RevocationTarget::id))
-            };
-            let ids = self
-                .connection
-                .run_blocking(Resource::ReadThreads, find)
-                .await?;
-            let changed = ids.len();
-            if changed > bounds::REVOCATIONS_PER_CHANGE {
-                return Err(invalid(
-                    "the targets match more than 1,000 entries; name their CAs",
-                ));
-            }
-            self.commit_list(&call, AuthChange::Unrevoke(ids), changed)
-                .await
-        })
-        .await
+        call.check_policy().await?;
+        self.connection.linearizable().await?;
+        let auth = self.auth();
+        let targets = wire.parse(&auth, unix_now())?;
+        // Removed entries leave no trace in the list, so the audit record must name each
+        // target.
+        let description = describe(targets.iter());
+        if description.len() > DESCRIPTION_BYTES_MAX && targets.len() > 1 {
+            return Err(invalid(
+                "one audit record cannot name all targets; send fewer",
+            ));
+        }
+        call.audit().set_long_object(&description);
+        call.account().spend(auth.revocations().len() as u64);
+        let find = move || {
+            let listed = auth.revocations().map(|entry| &entry.target);
+            let found = listed.filter(|entry| targets.iter().any(|wanted| removes(wanted, entry)));
+            Arc::<[_]>::from_iter(found.map(RevocationTarget::id))
+        };
+        let ids = self
+            .connection
+            .run_blocking(Resource::ReadThreads, find)
+            .await?;
+        let changed = ids.len();
+        if changed > bounds::REVOCATIONS_PER_CHANGE {
+            return Err(invalid(
+                "the targets match more than 1,000 entries; name their CAs",
+            ));
+        }
+        self.commit_list(call, AuthChange::Unrevoke(ids), changed)
+            .await
     }
 
     /// Commits a change of the revocation list. `changed` is the number of entries to report.
@@ -303,37 +309,33 @@ impl AccessService<'_> {
 
     pub(crate) async fn list_revocations(
         &self,
-        request: Request<pb::ListRevocationsRequest>,
+        call: &Call<'_>,
+        _: pb::ListRevocationsRequest,
     ) -> Result<EncodedResponse<pb::ListRevocationsResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::ListRevocations, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
-            let auth = self.auth();
-            let keys = auth.revocations().len() as u64;
-            let read = move |connection: &Arc<Connection>| {
-                let mut revocations =
-                    Vec::from_iter(auth.revocations().map(|entry| pb::Revocation {
-                        target: Some(revocation_to_wire(&entry.target)),
-                        revoked_at_unix: entry.revoked_at,
-                        revoked_by: entry.revoked_by.to_string(),
-                    }));
-                revocations.sort_by_key(|entry| entry.revoked_at_unix);
-                Ok(pb::ListRevocationsResponse {
-                    tenant: connection.tenant_name.to_string(),
-                    revocations,
-                })
-            };
-            self.reader
-                .read_list(
-                    ReadCost {
-                        keys,
-                        bytes: keys * ENTRY_BYTES_MAX,
-                    },
-                    read,
-                )
-                .await
-        })
-        .await
+        self.connection.linearizable().await?;
+        call.authorize(PolicyOnly).await?;
+        let auth = self.auth();
+        let keys = auth.revocations().len() as u64;
+        let read = move |connection: &Arc<Connection>| {
+            let mut revocations = Vec::from_iter(auth.revocations().map(|entry| pb::Revocation {
+                target: Some(revocation_to_wire(&entry.target)),
+                revoked_at_unix: entry.revoked_at,
+                revoked_by: entry.revoked_by.to_string(),
+            }));
+            revocations.sort_by_key(|entry| entry.revoked_at_unix);
+            Ok(pb::ListRevocationsResponse {
+                tenant: connection.tenant_name.to_string(),
+                revocations,
+            })
+        };
+        self.reader
+            .read_list(
+                ReadCost {
+                    keys,
+                    bytes: keys * ENTRY_BYTES_MAX,
+                },
+                read,
+            )
+            .await
     }
 }

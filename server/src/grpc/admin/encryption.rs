@@ -3,13 +3,12 @@
 use super::AdminService;
 use crate::calls::call::Call;
 use crate::grpc::requirements::PolicyOnly;
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::encryption::{recovery_key_of, root_key_of};
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_storage::keyring::KeyOwner;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// Shorter than the default timeout of holdfastctl.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -17,46 +16,32 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 impl AdminService<'_> {
     pub(crate) async fn encryption_status(
         &self,
-        request: Request<pb::EncryptionStatusRequest>,
-    ) -> Result<EncodedResponse<pb::EncryptionStatusResponse>, Status> {
-        let (mut call, _) = Call::begin(self.connection, Rpc::EncryptionStatus, request).await;
-        call.mark_local_read();
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            Ok(status(self.node).await)
-        })
-        .await
-        .map(EncodedResponse::new)
+        call: &Call<'_>,
+        _: pb::EncryptionStatusRequest,
+    ) -> Result<pb::EncryptionStatusResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        Ok(status(self.node).await)
     }
 
     pub(crate) async fn rotate_root_key(
         &self,
-        request: Request<pb::RotateRootKeyRequest>,
-    ) -> Result<EncodedResponse<pb::RotateRootKeyResponse>, Status> {
-        let (mut call, _) = Call::begin(self.connection, Rpc::RotateRootKey, request).await;
-        // Outdated permissions do little harm: the member's settings choose the key, not the
-        // caller.
-        call.mark_local_read();
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            let Some(encryption) = &self.node.encryption else {
-                return Err(Status::failed_precondition(
-                    "etcdserver: this member is not encrypted: start it with --encryption-key",
-                ));
-            };
-            let rotation = encryption.rotate().await.map_err(|error| {
-                Status::failed_precondition(format!(
-                    "etcdserver: cannot rotate the root key: {error}"
-                ))
-            })?;
-            Ok(pb::RotateRootKeyResponse {
-                member_id: self.node.identity.member,
-                previous_root_key: rotation.previous,
-                root_key: rotation.current,
-            })
+        call: &Call<'_>,
+        _: pb::RotateRootKeyRequest,
+    ) -> Result<pb::RotateRootKeyResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        let Some(encryption) = &self.node.encryption else {
+            return Err(Status::failed_precondition(
+                "etcdserver: this member is not encrypted: start it with --encryption-key",
+            ));
+        };
+        let rotation = encryption.rotate().await.map_err(|error| {
+            Status::failed_precondition(format!("etcdserver: cannot rotate the root key: {error}"))
+        })?;
+        Ok(pb::RotateRootKeyResponse {
+            member_id: self.node.identity.member,
+            previous_root_key: rotation.previous,
+            root_key: rotation.current,
         })
-        .await
-        .map(EncodedResponse::new)
     }
 }
 

@@ -55,165 +55,131 @@ impl<'a> AdminService<'a> {
         }
     }
 
-    pub(crate) async fn rotate_token_key(
-        &self,
-        request: Request<pb::RotateTokenKeyRequest>,
-    ) -> Result<EncodedResponse<pb::RotateTokenKeyResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::RotateTokenKey, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            let tokens = &self.node.security.tokens;
-            let overlap = match wire.overlap_seconds {
-                0 => tokens.ttl().as_secs(),
-                secs @ 1..=OVERLAP_MAX_SECS => secs.unsigned_abs(),
-                _ => {
-                    return Err(Status::invalid_argument(format!(
-                        "etcdserver: the overlap must be between 0 and {OVERLAP_MAX_SECS} seconds"
-                    )));
-                }
-            };
-            let retire_at = unix_now().saturating_add(overlap);
-            let key_id = self.rotate(retire_at).await?;
-            Ok(pb::RotateTokenKeyResponse {
-                key_id,
-                previous_retire_at_unix: i64::try_from(retire_at).unwrap_or(i64::MAX),
-            })
+    pub(crate) async fn rotate_token_key(&self, call: &Call<'_>, wire: pb::RotateTokenKeyRequest) -> Result<pb::RotateTokenKeyResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        let tokens = &self.node.security.tokens;
+        let overlap = match wire.overlap_seconds {
+            0 => tokens.ttl().as_secs(),
+            secs @ 1..=OVERLAP_MAX_SECS => secs.unsigned_abs(),
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "etcdserver: the overlap must be between 0 and {OVERLAP_MAX_SECS} seconds"
+                )));
+            }
+        };
+        let retire_at = unix_now().saturating_add(overlap);
+        let key_id = self.rotate(retire_at).await?;
+        Ok(pb::RotateTokenKeyResponse {
+            key_id,
+            previous_retire_at_unix: i64::try_from(retire_at).unwrap_or(i64::MAX),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
-    pub(crate) async fn list_token_keys(
-        &self,
-        request: Request<pb::ListTokenKeysRequest>,
-    ) -> Result<EncodedResponse<pb::ListTokenKeysResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::ListTokenKeys, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
-            let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
-            let keys = self.node.state.tenants.token_keys();
-            Ok(pb::ListTokenKeysResponse {
-                keys: keys
-                    .iter()
-                    .map(|key| pb::TokenKey {
-                        key_id: key.kid.to_string(),
-                        member_id: key.member,
-                        made_at_unix: seconds(key.made_at),
-                        retires_at_unix: key.retires_at.map_or(0, seconds),
-                    })
-                    .collect(),
-            })
+    pub(crate) async fn list_token_keys(&self, call: &Call<'_>, _: pb::ListTokenKeysRequest) -> Result<pb::ListTokenKeysResponse, Status> {
+        self.connection.linearizable().await?;
+        call.authorize(PolicyOnly).await?;
+        let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
+        let keys = self.node.state.tenants.token_keys();
+        Ok(pb::ListTokenKeysResponse {
+            keys: keys
+                .iter()
+                .map(|key| pb::TokenKey {
+                    key_id: key.kid.to_string(),
+                    member_id: key.member,
+                    made_at_unix: seconds(key.made_at),
+                    retires_at_unix: key.retires_at.map_or(0, seconds),
+                })
+                .collect(),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
-    pub(crate) async fn health_report(
-        &self,
-        request: Request<pb::HealthRequest>,
-    ) -> Result<EncodedResponse<pb::HealthResponse>, Status> {
-        let (mut call, _) = Call::begin(self.connection, Rpc::Health, request).await;
-        // The report must also work without a quorum.
-        call.mark_local_read();
-        call.run(async {
-            let authorized = call.authorize(PolicyOnly).await?;
-            let auth = self.tenant.auth().clone();
-            // The report depends on the caller's roles. Monitors of the platform also get the
-            // platform's report, monitors of the tenant its client certificates, and administrators
-            // the warnings about issuers.
-            let may_monitor_platform = self.tenant.id == TenantId::DEFAULT
-                && auth
-                    .authorize(
-                        authorized.caller(),
-                        Some(Policy::PlatformMonitor),
-                        PolicyOnly,
-                    )
-                    .is_ok();
-            let may_monitor_tenant = auth
+    pub(crate) async fn health_report(&self, call: &Call<'_>, _: pb::HealthRequest) -> Result<pb::HealthResponse, Status> {
+        let authorized = call.authorize(PolicyOnly).await?;
+        let auth = self.tenant.auth().clone();
+        // The report depends on the caller's roles. Monitors of the platform also get the
+        // platform's report, monitors of the tenant its client certificates, and administrators
+        // the warnings about issuers.
+        let may_monitor_platform = self.tenant.id == TenantId::DEFAULT
+            && auth
                 .authorize(
                     authorized.caller(),
-                    Some(Policy::Duty(Duty::Monitoring)),
+                    Policy::PlatformMonitor,
                     PolicyOnly,
                 )
                 .is_ok();
-            let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
-            let mut problems = health_report::conditions(&node, &self.connection.tenant);
-            problems.extend(
-                health_report::sickness(&node)
-                    .into_iter()
-                    .filter(|it| it.count > 0),
-            );
-            // The platform's report has these for all tenants.
-            if may_monitor_tenant && !may_monitor_platform {
-                let own = std::slice::from_ref(&self.connection.tenant);
-                let near = health_report::near_limits(&node, own).into_iter();
-                problems.extend(near.filter(|it| it.count > 0));
-            }
-            Ok(pb::HealthResponse {
-                member_id: node.identity.member,
-                process_id: *health_report::PROCESS_ID,
-                tenant: self.tenant.name().to_string(),
-                problems,
-                client_certificates: match may_monitor_tenant {
-                    true => self
-                        .connection
-                        .traffic
-                        .certificates
-                        .most_urgent(REPORTED_CERTIFICATES),
-                    false => Vec::new(),
-                },
-                platform: match may_monitor_platform {
-                    true => Some(
-                        off_runtime(move || health_report::report(&node, &metrics.registry))
-                            .await?,
-                    ),
-                    false => None,
-                },
-            })
+        let may_monitor_tenant = auth
+            .authorize(
+                authorized.caller(),
+                Policy::Duty(Duty::Monitoring),
+                PolicyOnly,
+            )
+            .is_ok();
+        let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
+        let mut problems = health_report::conditions(&node, &self.connection.tenant);
+        problems.extend(
+            health_report::sickness(&node)
+                .into_iter()
+                .filter(|it| it.count > 0),
+        );
+        // The platform's report has these for all tenants.
+        if may_monitor_tenant && !may_monitor_platform {
+            let own = std::slice::from_ref(&self.connection.tenant);
+            let near = health_report::near_limits(&node, own).into_iter();
+            problems.extend(near.filter(|it| it.count > 0));
+        }
+        Ok(pb::HealthResponse {
+            member_id: node.identity.member,
+            process_id: *health_report::PROCESS_ID,
+            tenant: self.tenant.name().to_string(),
+            problems,
+            client_certificates: match may_monitor_tenant {
+                true => self
+                    .connection
+                    .traffic
+                    .certificates
+                    .most_urgent(REPORTED_CERTIFICATES),
+                false => Vec::new(),
+            },
+            platform: match may_monitor_platform {
+                true => Some(
+                    off_runtime(move || health_report::report(&node, &metrics.registry))
+                        .await?,
+                ),
+                false => None,
+            },
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
-    pub(crate) async fn upgrade_profile(
-        &self,
-        request: Request<pb::UpgradeProfileRequest>,
-    ) -> Result<EncodedResponse<pb::UpgradeProfileResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::UpgradeProfile, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            let command = call.authorize(Command::EnableLeaseOwnership).await?;
-            // The command would stop each member until all of its tenants are repaired.
-            if !self.node.quarantines().is_empty() {
-                return Err(Status::failed_precondition(
-                    "a tenant is in quarantine: see holdfastctl status",
-                ));
-            }
-            let connection = self.connection.clone();
-            let is_already_strict = self.tenant.leases.are_owned();
-            // Off the runtime, because it reads files.
-            let inspect = move || {
-                let node = connection.node();
-                (
-                    profile_upgrade::obstacles(node),
-                    profile_upgrade::changes(node),
-                )
-            };
-            let (obstacles, changes) = off_runtime(inspect).await?;
-            let is_needed = !is_already_strict && obstacles.is_empty() && !wire.check_only;
-            if is_needed {
-                self.writer.commit(&call, command).await?;
-            }
-            Ok(pb::UpgradeProfileResponse {
-                obstacles,
-                changes,
-                is_strict: is_already_strict || is_needed,
-                member_id: self.node.identity.member,
-            })
+    pub(crate) async fn upgrade_profile(&self, call: &Call<'_>, wire: pb::UpgradeProfileRequest) -> Result<pb::UpgradeProfileResponse, Status> {
+        self.connection.linearizable().await?;
+        let command = call.authorize(Command::EnableLeaseOwnership).await?;
+        // The command would stop each member until all of its tenants are repaired.
+        if !self.node.quarantines().is_empty() {
+            return Err(Status::failed_precondition(
+                "a tenant is in quarantine: see holdfastctl status",
+            ));
+        }
+        let connection = self.connection.clone();
+        let is_already_strict = self.tenant.leases.are_owned();
+        // Off the runtime, because it reads files.
+        let inspect = move || {
+            let node = connection.node();
+            (
+                profile_upgrade::obstacles(node),
+                profile_upgrade::changes(node),
+            )
+        };
+        let (obstacles, changes) = off_runtime(inspect).await?;
+        let is_needed = !is_already_strict && obstacles.is_empty() && !wire.check_only;
+        if is_needed {
+            self.writer.commit(call, command).await?;
+        }
+        Ok(pb::UpgradeProfileResponse {
+            obstacles,
+            changes,
+            is_strict: is_already_strict || is_needed,
+            member_id: self.node.identity.member,
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     /// Creates a new token key, publishes it and signs with it. Earlier keys of this member are

@@ -4,15 +4,14 @@ use super::AdminService;
 use crate::calls::call::Call;
 use crate::grpc::requirements::RoleOnly;
 use holdfast_auth::{Caller, Duty, RequiredRole};
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::admission::accounts::{AccountEntry, UNAUTHENTICATED};
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_runtime::shares::{Pool, Resource};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use std::cmp::Reverse;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// Maximum rows in each list of a response.
 const ROWS_MAX: usize = 1_000;
@@ -20,44 +19,38 @@ const ROWS_MAX: usize = 1_000;
 impl AdminService<'_> {
     pub(crate) async fn top(
         &self,
-        request: Request<pb::TopRequest>,
-    ) -> Result<EncodedResponse<pb::TopResponse>, Status> {
-        let (mut call, wire) = Call::begin(self.connection, Rpc::Top, request).await;
-        // This RPC must also work without a quorum.
-        call.mark_local_read();
-        call.run(async {
-            let shows_all_tenants = self.tenant.id == TenantId::DEFAULT;
-            let role = match shows_all_tenants {
-                true => RequiredRole::PlatformMonitor,
-                false => RequiredRole::Duty(Duty::Monitoring),
-            };
-            call.authorize(RoleOnly(role)).await?;
-            let order = pb::TopOrder::try_from(wire.order)
-                .map_err(|_| Status::invalid_argument("etcdserver: unknown order of accounts"))?;
-            let rows = match wire.limit {
-                0 => ROWS_MAX,
-                limit => ROWS_MAX.min(limit as usize),
-            };
-            let node = self.node;
-            let tenants = match shows_all_tenants {
-                true => node.admission.accounts.tenants(),
-                false => vec![Some(self.tenant.id)],
-            };
-            let mut top = pb::TopResponse {
-                member_id: node.identity.member,
-                ..pb::TopResponse::default()
-            };
-            for tenant in tenants {
-                add_tenant(node, tenant, &mut top);
-            }
-            for list in [&mut top.tenants, &mut top.accounts] {
-                list.sort_unstable_by(|a, b| sort_key(a, order).cmp(&sort_key(b, order)));
-                list.truncate(rows);
-            }
-            Ok(top)
-        })
-        .await
-        .map(EncodedResponse::new)
+        call: &Call<'_>,
+        wire: pb::TopRequest,
+    ) -> Result<pb::TopResponse, Status> {
+        let shows_all_tenants = self.tenant.id == TenantId::DEFAULT;
+        let role = match shows_all_tenants {
+            true => RequiredRole::PlatformMonitor,
+            false => RequiredRole::Duty(Duty::Monitoring),
+        };
+        call.authorize(RoleOnly(role)).await?;
+        let order = pb::TopOrder::try_from(wire.order)
+            .map_err(|_| Status::invalid_argument("etcdserver: unknown order of accounts"))?;
+        let rows = match wire.limit {
+            0 => ROWS_MAX,
+            limit => ROWS_MAX.min(limit as usize),
+        };
+        let node = self.node;
+        let tenants = match shows_all_tenants {
+            true => node.admission.accounts.tenants(),
+            false => vec![Some(self.tenant.id)],
+        };
+        let mut top = pb::TopResponse {
+            member_id: node.identity.member,
+            ..pb::TopResponse::default()
+        };
+        for tenant in tenants {
+            add_tenant(node, tenant, &mut top);
+        }
+        for list in [&mut top.tenants, &mut top.accounts] {
+            list.sort_unstable_by(|a, b| sort_key(a, order).cmp(&sort_key(b, order)));
+            list.truncate(rows);
+        }
+        Ok(top)
     }
 }
 

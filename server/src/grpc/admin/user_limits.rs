@@ -6,84 +6,75 @@ use crate::calls::errors::refuse;
 use crate::grpc::requirements::RoleOnly;
 use holdfast_api::grpc::access_spec::limit_changes;
 use holdfast_auth::{AuthChange, AuthError, Caller, RequiredRole, UserLimit, UserLimits};
-use holdfast_connections::response_body::EncodedResponse;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::Refusal;
-use tonic::{Request, Status};
+use tonic::Status;
 
 impl AdminService<'_> {
-    pub(crate) async fn get_user_limits(
+    pub(crate) fn get_user_limits(
         &self,
-        request: Request<pb::GetLimitsRequest>,
-    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::GetUserLimits, request).await;
+        call: &Call<'_>,
+        wire: pb::GetLimitsRequest,
+    ) -> impl Future<Output = Result<pb::LimitsResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
             self.user_limits(&wire.name)
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn set_user_limits(
+    pub(crate) fn set_user_limits(
         &self,
-        request: Request<pb::SetLimitsRequest>,
-    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::SetUserLimits, request).await;
+        call: &Call<'_>,
+        wire: pb::SetLimitsRequest,
+    ) -> impl Future<Output = Result<pb::LimitsResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let (name, changes) = (
                 wire.name.clone(),
                 limit_changes(&wire.limits, &wire.reset_limits)?,
             );
             self.auth
-                .change(&call, AuthChange::UserSetLimits { name, changes })
+                .change(call, AuthChange::UserSetLimits { name, changes })
                 .await?;
             self.user_limits(&wire.name)
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn get_role_limits(
+    pub(crate) fn get_role_limits(
         &self,
-        request: Request<pb::GetLimitsRequest>,
-    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::GetRoleLimits, request).await;
+        call: &Call<'_>,
+        wire: pb::GetLimitsRequest,
+    ) -> impl Future<Output = Result<pb::LimitsResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::AuditorOrHolder(&wire.name)))
                 .await?;
             self.role_limits(&wire.name)
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn set_role_limits(
+    pub(crate) fn set_role_limits(
         &self,
-        request: Request<pb::SetLimitsRequest>,
-    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::SetRoleLimits, request).await;
+        call: &Call<'_>,
+        wire: pb::SetLimitsRequest,
+    ) -> impl Future<Output = Result<pb::LimitsResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let (name, changes) = (
                 wire.name.clone(),
                 limit_changes(&wire.limits, &wire.reset_limits)?,
             );
             self.auth
-                .change(&call, AuthChange::RoleSetLimits { name, changes })
+                .change(call, AuthChange::RoleSetLimits { name, changes })
                 .await?;
             self.role_limits(&wire.name)
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     fn user_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {

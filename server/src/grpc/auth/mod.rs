@@ -21,34 +21,27 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::token_of;
 use holdfast_node::admission::detached::detached;
 use holdfast_node::security::Security;
-use holdfast_proto::{Rpc, authpb, etcdserverpb as pb};
+use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_state::{Command, CommandResponse, Refusal, Tenant};
 use passwords::{Passwords, has_reusable_token};
 use std::sync::Arc;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 /// Changes users or roles through the log and returns only the response header.
 macro_rules! change {
-    ($self:ident, $rpc:ident, $request:ident, $wire:ident => $change:expr, $response:ident) => {{
-        let (call, $wire) = Call::begin($self.connection, Rpc::$rpc, $request).await;
-        call.run(async {
-            let read = || Ok::<_, Status>($change);
-            let change = match read() {
-                Ok(change) => change,
-                Err(invalid) => {
-                    // Check the policy first, so that an unauthorized caller does not learn what is
-                    // wrong with its request.
-                    call.check_policy().await?;
-                    return Err(invalid);
-                }
-            };
-            let header = $self.change(&call, change).await?;
-            Ok(pb::$response {
-                header: Some(header),
-            })
-        })
-        .await
-        .map(EncodedResponse::new)
+    ($self:ident, $call:ident, $change:expr, $response:ident) => {{
+        let read = || Ok::<_, Status>($change);
+        let change = match read() {
+            Ok(change) => change,
+            Err(invalid) => {
+                // Check the policy first, so that an unauthorized caller does not learn what is
+                // wrong with its request.
+                $call.check_policy().await?;
+                return Err(invalid);
+            }
+        };
+        let header = Some($self.change($call, change).await?);
+        Ok(pb::$response { header })
     }};
 }
 
@@ -76,59 +69,52 @@ impl<'a> AuthService<'a> {
 
     pub(crate) async fn auth_enable(
         &self,
-        request: Request<pb::AuthEnableRequest>,
-    ) -> Result<EncodedResponse<pb::AuthEnableResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::AuthEnable, request).await;
-        call.run(async {
-            call.authorize(RoleOnly(RequiredRole::Admin)).await?;
-            self.connection.linearizable().await?;
-            self.check_root_can_log_in()?;
-            let header = self.change(&call, AuthChange::Enable).await?;
-            Ok(pb::AuthEnableResponse {
-                header: Some(header),
-            })
+        call: &Call<'_>,
+        _: pb::AuthEnableRequest,
+    ) -> Result<pb::AuthEnableResponse, Status> {
+        call.authorize(RoleOnly(RequiredRole::Admin)).await?;
+        self.connection.linearizable().await?;
+        self.check_root_can_log_in()?;
+        let header = self.change(call, AuthChange::Enable).await?;
+        Ok(pb::AuthEnableResponse {
+            header: Some(header),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn auth_disable(
         &self,
-        request: Request<pb::AuthDisableRequest>,
-    ) -> Result<EncodedResponse<pb::AuthDisableResponse>, Status> {
-        change!(self, AuthDisable, request, _wire => self.disable_auth()?, AuthDisableResponse)
+        call: &Call<'_>,
+        _: pb::AuthDisableRequest,
+    ) -> Result<pb::AuthDisableResponse, Status> {
+        change!(self, call, self.disable_auth()?, AuthDisableResponse)
     }
 
     pub(crate) async fn auth_status(
         &self,
-        request: Request<pb::AuthStatusRequest>,
-    ) -> Result<EncodedResponse<pb::AuthStatusResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::AuthStatus, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(RoleOnly(RequiredRole::Any)).await?;
-            let auth = self.tenant.auth();
-            // This call needs no authentication, so hide the revision from unauthenticated clients.
-            let revision = call.identity().map_or(0, |_| self.tenant.revision());
-            Ok(pb::AuthStatusResponse {
-                header: Some(self.connection.header_at(revision)),
-                enabled: auth.is_enabled(),
-                auth_revision: auth.revision(),
-            })
+        call: &Call<'_>,
+        _: pb::AuthStatusRequest,
+    ) -> Result<pb::AuthStatusResponse, Status> {
+        self.connection.linearizable().await?;
+        call.authorize(RoleOnly(RequiredRole::Any)).await?;
+        let auth = self.tenant.auth();
+        // This call needs no authentication, so hide the revision from unauthenticated clients.
+        let revision = call.identity().map_or(0, |_| self.tenant.revision());
+        Ok(pb::AuthStatusResponse {
+            header: Some(self.connection.header_at(revision)),
+            enabled: auth.is_enabled(),
+            auth_revision: auth.revision(),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
-    pub(crate) async fn authenticate(
+    pub(crate) fn authenticate(
         &self,
-        request: Request<pb::AuthenticateRequest>,
-    ) -> Result<EncodedResponse<pb::AuthenticateResponse>, Status> {
-        let presented_token = token_of(request.metadata().as_ref()).ok().flatten();
+        call: &Call<'_>,
+        wire: pb::AuthenticateRequest,
+    ) -> impl Future<Output = Result<pb::AuthenticateResponse, Status>> {
+        let presented_token = token_of(call.metadata().as_ref()).ok().flatten();
         let presented_token = presented_token.map(str::to_owned);
-        let (call, wire) = Call::begin(self.connection, Rpc::Authenticate, request).await;
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::Any)).await?;
             let token = match presented_token {
@@ -148,19 +134,16 @@ impl<'a> AuthService<'a> {
                 header: Some(self.connection.header()),
                 token,
             })
-        })
-        .await
-        .map(EncodedResponse::new)
-        .map_err(make_retryable)
+        }
     }
 
-    pub(crate) async fn user_add(
+    pub(crate) fn user_add(
         &self,
-        request: Request<pb::AuthUserAddRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserAddResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::UserAdd, request).await;
+        call: &Call<'_>,
+        wire: pb::AuthUserAddRequest,
+    ) -> impl Future<Output = Result<pb::AuthUserAddResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             // Check first, so that unauthorized clients cannot cause password hashing.
             call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             if wire.name.is_empty() {
@@ -177,7 +160,7 @@ impl<'a> AuthService<'a> {
             } else {
                 Some(
                     self.passwords
-                        .hash_password(&call, wire.password, wire.hashed_password)
+                        .hash_password(call, wire.password, wire.hashed_password)
                         .await?,
                 )
             };
@@ -185,22 +168,20 @@ impl<'a> AuthService<'a> {
                 name: wire.name,
                 password,
             };
-            let header = self.change(&call, change).await?;
+            let header = self.change(call, change).await?;
             Ok(pb::AuthUserAddResponse {
                 header: Some(header),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn user_get(
+    pub(crate) fn user_get(
         &self,
-        request: Request<pb::AuthUserGetRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserGetResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::UserGet, request).await;
+        call: &Call<'_>,
+        wire: pb::AuthUserGetRequest,
+    ) -> impl Future<Output = Result<EncodedResponse<pb::AuthUserGetResponse>, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
@@ -219,56 +200,62 @@ impl<'a> AuthService<'a> {
                     })
                 })
                 .await
-        })
-        .await
+        }
     }
 
     pub(crate) async fn user_list(
         &self,
-        request: Request<pb::AuthUserListRequest>,
+        call: &Call<'_>,
+        _: pb::AuthUserListRequest,
     ) -> Result<EncodedResponse<pb::AuthUserListResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::UserList, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
-            let auth = self.tenant.auth().clone();
-            let users = auth.users().len();
-            self.reader
-                .read_list(ReadCost::for_names(users), move |connection| {
-                    Ok(pb::AuthUserListResponse {
-                        header: Some(connection.header()),
-                        users: auth.users().map(|user| user.name.to_string()).collect(),
-                    })
+        self.connection.linearizable().await?;
+        call.authorize(PolicyOnly).await?;
+        let auth = self.tenant.auth().clone();
+        let users = auth.users().len();
+        self.reader
+            .read_list(ReadCost::for_names(users), move |connection| {
+                Ok(pb::AuthUserListResponse {
+                    header: Some(connection.header()),
+                    users: auth.users().map(|user| user.name.to_string()).collect(),
                 })
-                .await
-        })
-        .await
+            })
+            .await
     }
 
     pub(crate) async fn user_delete(
         &self,
-        request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserDeleteResponse>, Status> {
-        change!(self, UserDelete, request, wire => AuthChange::UserDelete { name: wire.name }, AuthUserDeleteResponse)
+        call: &Call<'_>,
+        wire: pb::AuthUserDeleteRequest,
+    ) -> Result<pb::AuthUserDeleteResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::UserDelete { name: wire.name },
+            AuthUserDeleteResponse
+        )
     }
 
-    pub(crate) async fn user_change_password(
+    pub(crate) fn user_change_password(
         &self,
-        request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserChangePasswordResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::UserChangePassword, request).await;
+        call: &Call<'_>,
+        wire: pb::AuthUserChangePasswordRequest,
+    ) -> impl Future<Output = Result<pb::AuthUserChangePasswordResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.authorize(RoleOnly(RequiredRole::AdminOrUser(&wire.name)))
                 .await?;
-            if !call.identity()?.has_just_logged_in() && call.authorize(RoleOnly(RequiredRole::Admin)).await.is_err() {
+            if !call.identity()?.has_just_logged_in()
+                && call.authorize(RoleOnly(RequiredRole::Admin)).await.is_err()
+            {
                 // A stolen short-lived token, or a certificate that is revoked later, must not
                 // create a permanent password.
                 return Err(Status::permission_denied(
                     "etcdserver: permission denied: to change your own password, first log in again with your current password, without sending a token",
                 ));
             }
-            let _exclusive = self.security.begin_password_change(self.tenant.id, &call.identity()?.caller, &wire.name)
+            let _exclusive = self
+                .security
+                .begin_password_change(self.tenant.id, &call.identity()?.caller, &wire.name)
                 .ok_or_else(|| Status::resource_exhausted("etcdserver: too many requests"))?;
             self.connection.linearizable().await?;
             if self.tenant.auth().user(&wire.name).is_none() {
@@ -279,48 +266,73 @@ impl<'a> AuthService<'a> {
                 // than the server's own.
                 call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             }
-            let password = self.passwords.hash_password(&call, wire.password, wire.hashed_password).await?;
+            let password = self
+                .passwords
+                .hash_password(call, wire.password, wire.hashed_password)
+                .await?;
             let change = AuthChange::UserChangePassword {
                 name: wire.name,
                 password: Some(password),
             };
-            let header = self.change(&call, change).await?;
+            let header = self.change(call, change).await?;
             Ok(pb::AuthUserChangePasswordResponse {
                 header: Some(header),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     pub(crate) async fn user_grant_role(
         &self,
-        request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserGrantRoleResponse>, Status> {
-        change!(self, UserGrantRole, request, wire => AuthChange::UserGrantRole { user: wire.user, role: wire.role }, AuthUserGrantRoleResponse)
+        call: &Call<'_>,
+        wire: pb::AuthUserGrantRoleRequest,
+    ) -> Result<pb::AuthUserGrantRoleResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::UserGrantRole {
+                user: wire.user,
+                role: wire.role
+            },
+            AuthUserGrantRoleResponse
+        )
     }
 
     pub(crate) async fn user_revoke_role(
         &self,
-        request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Result<EncodedResponse<pb::AuthUserRevokeRoleResponse>, Status> {
-        change!(self, UserRevokeRole, request, wire => AuthChange::UserRevokeRole { user: wire.name, role: wire.role }, AuthUserRevokeRoleResponse)
+        call: &Call<'_>,
+        wire: pb::AuthUserRevokeRoleRequest,
+    ) -> Result<pb::AuthUserRevokeRoleResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::UserRevokeRole {
+                user: wire.name,
+                role: wire.role
+            },
+            AuthUserRevokeRoleResponse
+        )
     }
 
     pub(crate) async fn role_add(
         &self,
-        request: Request<pb::AuthRoleAddRequest>,
-    ) -> Result<EncodedResponse<pb::AuthRoleAddResponse>, Status> {
-        change!(self, RoleAdd, request, wire => AuthChange::RoleAdd { name: wire.name }, AuthRoleAddResponse)
+        call: &Call<'_>,
+        wire: pb::AuthRoleAddRequest,
+    ) -> Result<pb::AuthRoleAddResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::RoleAdd { name: wire.name },
+            AuthRoleAddResponse
+        )
     }
 
-    pub(crate) async fn role_get(
+    pub(crate) fn role_get(
         &self,
-        request: Request<pb::AuthRoleGetRequest>,
-    ) -> Result<EncodedResponse<pb::AuthRoleGetResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::RoleGet, request).await;
+        call: &Call<'_>,
+        wire: pb::AuthRoleGetRequest,
+    ) -> impl Future<Output = Result<EncodedResponse<pb::AuthRoleGetResponse>, Status>> {
         call.audit().set_object(&wire.role);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::AuditorOrHolder(&wire.role)))
                 .await?;
@@ -335,57 +347,71 @@ impl<'a> AuthService<'a> {
                     })
                 })
                 .await
-        })
-        .await
+        }
     }
 
     pub(crate) async fn role_list(
         &self,
-        request: Request<pb::AuthRoleListRequest>,
+        call: &Call<'_>,
+        _: pb::AuthRoleListRequest,
     ) -> Result<EncodedResponse<pb::AuthRoleListResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::RoleList, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
-            let auth = self.tenant.auth().clone();
-            let roles = auth.roles().len();
-            self.reader
-                .read_list(ReadCost::for_names(roles), move |connection| {
-                    Ok(pb::AuthRoleListResponse {
-                        header: Some(connection.header()),
-                        roles: auth.roles().map(|(name, _)| name.to_owned()).collect(),
-                    })
+        self.connection.linearizable().await?;
+        call.authorize(PolicyOnly).await?;
+        let auth = self.tenant.auth().clone();
+        let roles = auth.roles().len();
+        self.reader
+            .read_list(ReadCost::for_names(roles), move |connection| {
+                Ok(pb::AuthRoleListResponse {
+                    header: Some(connection.header()),
+                    roles: auth.roles().map(|(name, _)| name.to_owned()).collect(),
                 })
-                .await
-        })
-        .await
+            })
+            .await
     }
 
     pub(crate) async fn role_delete(
         &self,
-        request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Result<EncodedResponse<pb::AuthRoleDeleteResponse>, Status> {
-        change!(self, RoleDelete, request, wire => AuthChange::RoleDelete { name: wire.role }, AuthRoleDeleteResponse)
+        call: &Call<'_>,
+        wire: pb::AuthRoleDeleteRequest,
+    ) -> Result<pb::AuthRoleDeleteResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::RoleDelete { name: wire.role },
+            AuthRoleDeleteResponse
+        )
     }
 
     pub(crate) async fn role_grant_permission(
         &self,
-        request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Result<EncodedResponse<pb::AuthRoleGrantPermissionResponse>, Status> {
-        change!(self, RoleGrantPermission, request, wire => AuthChange::RoleGrantPermission {
-            role: wire.name,
-            permission: wire.perm.map(permission).transpose()?,
-        }, AuthRoleGrantPermissionResponse)
+        call: &Call<'_>,
+        wire: pb::AuthRoleGrantPermissionRequest,
+    ) -> Result<pb::AuthRoleGrantPermissionResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::RoleGrantPermission {
+                role: wire.name,
+                permission: wire.perm.map(permission).transpose()?,
+            },
+            AuthRoleGrantPermissionResponse
+        )
     }
 
     pub(crate) async fn role_revoke_permission(
         &self,
-        request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Result<EncodedResponse<pb::AuthRoleRevokePermissionResponse>, Status> {
-        change!(self, RoleRevokePermission, request, wire => AuthChange::RoleRevokePermission {
-            role: wire.role,
-            keys: KeyRange::from_pair(wire.key, wire.range_end),
-        }, AuthRoleRevokePermissionResponse)
+        call: &Call<'_>,
+        wire: pb::AuthRoleRevokePermissionRequest,
+    ) -> Result<pb::AuthRoleRevokePermissionResponse, Status> {
+        change!(
+            self,
+            call,
+            AuthChange::RoleRevokePermission {
+                role: wire.role,
+                keys: KeyRange::from_pair(wire.key, wire.range_end),
+            },
+            AuthRoleRevokePermissionResponse
+        )
     }
 
     /// The change that disables authentication.
@@ -532,7 +558,7 @@ fn permissions_of(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission
 /// Makes a login error retryable. Go's client logs in before it opens a stream, and ignores the
 /// code of errors whose text it knows. `server stopped` or `no leader` would permanently end the
 /// client's watches.
-fn make_retryable(status: Status) -> Status {
+pub(super) fn make_retryable(status: Status) -> Status {
     if status.code() != Code::Unavailable {
         return status;
     }

@@ -25,7 +25,7 @@ use holdfast_state::RequestKind;
 use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The required field `leader` of a request. The policy is checked first, so that an unauthorized
 /// caller learns nothing else.
@@ -52,29 +52,26 @@ impl<'a> ElectionService<'a> {
 
     pub(crate) async fn campaign(
         &self,
-        request: Request<CampaignRequest>,
+        call: &Call<'_>,
+        wire: CampaignRequest,
     ) -> Result<EncodedResponse<CampaignResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Campaign, request).await;
         let CampaignRequest { name, lease, value } = wire;
-        let elected = call.run(async {
-            let mut queue_entry =
-                enqueue(self.connection, &call, name.clone(), lease, Some(value)).await?;
-            let leader = LeaderKey {
-                name,
-                key: queue_entry.key(),
-                rev: queue_entry.revision,
-                lease: queue_entry.lease,
-            };
-            queue_entry.wait("election: session is expired").await?;
-            // As in etcd, a campaign that finds its key reports the revision before its new value.
-            let mut header = queue_entry.header;
-            header.revision -= i64::from(header.revision != leader.rev);
-            Ok(EncodedResponse::new(CampaignResponse {
-                header: Some(header),
-                leader: Some(leader),
-            }))
-        });
-        elected.await.map_err(with_etcd_code)
+        let mut queue_entry =
+            enqueue(self.connection, call, name.clone(), lease, Some(value)).await?;
+        let leader = LeaderKey {
+            name,
+            key: queue_entry.key(),
+            rev: queue_entry.revision,
+            lease: queue_entry.lease,
+        };
+        queue_entry.wait("election: session is expired").await?;
+        // As in etcd, a campaign that finds its key reports the revision before its new value.
+        let mut header = queue_entry.header;
+        header.revision -= i64::from(header.revision != leader.rev);
+        Ok(EncodedResponse::new(CampaignResponse {
+            header: Some(header),
+            leader: Some(leader),
+        }))
     }
 
     /// Puts a new value into a candidate's key, if the key still has the given create revision.
@@ -98,29 +95,23 @@ impl<'a> ElectionService<'a> {
 
     pub(crate) async fn proclaim(
         &self,
-        request: Request<ProclaimRequest>,
+        call: &Call<'_>,
+        wire: ProclaimRequest,
     ) -> Result<EncodedResponse<ProclaimResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Proclaim, request).await;
-        let proclaimed = call.run(async {
-            let leader = leader_key(&call, wire.leader).await?;
-            let header = self.replace_value(&call, &leader, wire.value).await?;
-            Ok(EncodedResponse::new(ProclaimResponse { header }))
-        });
-        proclaimed.await.map_err(with_etcd_code)
+        let leader = leader_key(call, wire.leader).await?;
+        let header = self.replace_value(call, &leader, wire.value).await?;
+        Ok(EncodedResponse::new(ProclaimResponse { header }))
     }
 
     pub(crate) async fn resign(
         &self,
-        request: Request<ResignRequest>,
+        call: &Call<'_>,
+        wire: ResignRequest,
     ) -> Result<EncodedResponse<ResignResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Resign, request).await;
-        let resigned = call.run(async {
-            let leader = leader_key(&call, wire.leader).await?;
-            let txn = if_created_at(&leader.key, leader.rev, delete(&leader.key));
-            let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
-            Ok(EncodedResponse::new(ResignResponse { header }))
-        });
-        resigned.await.map_err(with_etcd_code)
+        let leader = leader_key(call, wire.leader).await?;
+        let txn = if_created_at(&leader.key, leader.rev, delete(&leader.key));
+        let header = self.kv.execute_txn(call, txn).await?.decode()?.header;
+        Ok(EncodedResponse::new(ResignResponse { header }))
     }
 
     /// Authorizes a call that reads a queue, and waits until its reads are linearizable.
@@ -137,35 +128,28 @@ impl<'a> ElectionService<'a> {
 
     pub(crate) async fn leader(
         &self,
-        request: Request<LeaderRequest>,
+        call: &Call<'_>,
+        wire: LeaderRequest,
     ) -> Result<EncodedResponse<LeaderResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Leader, request).await;
-        let found = call.run(async {
-            let queue = queue_of(&wire.name);
-            let (header, [kv]) = self.observer_of(&call, &queue).await?.read([queue]).await?;
-            Ok(self.reader.respond(LeaderResponse {
-                header: Some(header),
-                kv: Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?),
-            }))
-        });
-        found.await.map_err(with_etcd_code)
+        let queue = queue_of(&wire.name);
+        let (header, [kv]) = self.observer_of(call, &queue).await?.read([queue]).await?;
+        Ok(self.reader.respond(LeaderResponse {
+            header: Some(header),
+            kv: Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?),
+        }))
     }
 
     pub(crate) async fn observe(
         &self,
-        request: Request<LeaderRequest>,
+        call: &Call<'_>,
+        wire: LeaderRequest,
     ) -> Result<ResponseStream<LeaderResponse>, Status> {
-        let call = Call::begin_stream(self.connection, Rpc::Observe, request.metadata()).await;
-        let mut guard = call.guard();
-        let queue = queue_of(&request.get_ref().name);
+        let queue = queue_of(&wire.name);
         let opened = async {
             check_watched_key(self.connection, queue.key.len())?;
-            self.observer_of(&call, &queue).await
+            self.observer_of(call, &queue).await
         };
-        let observer = call.open(opened).await.map_err(|status| {
-            guard.code = status.code();
-            with_etcd_code(status)
-        })?;
+        let (observer, guard) = call.open(opened).await.map_err(with_etcd_code)?;
         let leaders = LeaderStream {
             stream: guard.slot(),
             observer,

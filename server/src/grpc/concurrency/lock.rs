@@ -1,13 +1,13 @@
 //! The Lock service.
 
-use super::key_queue::{delete, enqueue, with_etcd_code};
+use super::key_queue::{delete, enqueue};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::grpc::kv::KvService;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_proto::{Rpc, etcdserverpb as pb, v3lockpb};
+use holdfast_proto::{etcdserverpb as pb, v3lockpb};
 use std::sync::Arc;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The handlers of `v3lockpb.Lock`.
 pub(crate) struct LockService<'a> {
@@ -25,35 +25,28 @@ impl<'a> LockService<'a> {
 
     pub(crate) async fn lock(
         &self,
-        request: Request<v3lockpb::LockRequest>,
+        call: &Call<'_>,
+        wire: v3lockpb::LockRequest,
     ) -> Result<EncodedResponse<v3lockpb::LockResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Lock, request).await;
-        let locked = call.run(async {
-            let mut queue_entry =
-                enqueue(self.connection, &call, wire.name, wire.lease, None).await?;
-            let header = queue_entry.wait("mutex: session is expired").await?;
-            Ok(EncodedResponse::new(v3lockpb::LockResponse {
-                header: Some(header),
-                key: queue_entry.key(),
-            }))
-        });
-        locked.await.map_err(with_etcd_code)
+        let mut queue_entry = enqueue(self.connection, call, wire.name, wire.lease, None).await?;
+        let header = queue_entry.wait("mutex: session is expired").await?;
+        Ok(EncodedResponse::new(v3lockpb::LockResponse {
+            header: Some(header),
+            key: queue_entry.key(),
+        }))
     }
 
     pub(crate) async fn unlock(
         &self,
-        request: Request<v3lockpb::UnlockRequest>,
+        call: &Call<'_>,
+        wire: v3lockpb::UnlockRequest,
     ) -> Result<EncodedResponse<v3lockpb::UnlockResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Unlock, request).await;
-        let unlocked = call.run(async {
-            let request = Some(delete(&wire.key));
-            let txn = pb::TxnRequest {
-                success: vec![pb::RequestOp { request }],
-                ..pb::TxnRequest::default()
-            };
-            let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
-            Ok(EncodedResponse::new(v3lockpb::UnlockResponse { header }))
-        });
-        unlocked.await.map_err(with_etcd_code)
+        let request = Some(delete(&wire.key));
+        let txn = pb::TxnRequest {
+            success: vec![pb::RequestOp { request }],
+            ..pb::TxnRequest::default()
+        };
+        let header = self.kv.execute_txn(call, txn).await?.decode()?.header;
+        Ok(EncodedResponse::new(v3lockpb::UnlockResponse { header }))
     }
 }

@@ -6,14 +6,16 @@
 //! blocking thread.
 
 use super::KvService;
+use crate::calls::call::Call;
 use crate::calls::tasks::boxed;
 use bytes::Bytes;
 use holdfast_connections::connection_memory::over_share;
 use holdfast_connections::request_body::decode;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_runtime::shares::Resource;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use tonic::{Request, Status};
 
@@ -41,7 +43,8 @@ impl KvService<'_> {
             .then(charge)
             .transpose()
             .map_err(over_share)?;
-        self.txn(decode(request)?).await
+        let (call, wire) = Call::begin(self.connection, Rpc::Txn, decode(request)?).await;
+        call.run(pin!(self.execute_txn(&call, wire))).await
     }
 
     /// Decodes and handles a transaction. With many operations, everything up to its first wait

@@ -17,14 +17,13 @@ use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::store::Store;
-use holdfast_proto::{Rpc, etcdserverpb as pb};
+use holdfast_proto::etcdserverpb as pb;
 use holdfast_runtime::traces::{Phase, during};
 use holdfast_state::request::Order;
 use holdfast_state::{Command, CommandResponse, Tenant};
 use range_stream::RangePages;
-use std::pin::pin;
 use std::sync::Arc;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 /// The handlers of `etcdserverpb.KV`.
 pub(crate) struct KvService<'a> {
@@ -52,17 +51,16 @@ impl<'a> KvService<'a> {
         }
     }
 
-    pub(crate) async fn range(
+    pub(crate) fn range(
         &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<EncodedResponse<pb::RangeResponse>, Status> {
-        let (mut call, wire) = Call::begin(self.connection, Rpc::Range, request).await;
+        call: &Call<'_>,
+        wire: pb::RangeRequest,
+    ) -> impl Future<Output = Result<EncodedResponse<pb::RangeResponse>, Status>> {
         let serializable = wire.serializable;
         if serializable {
             call.mark_local_read();
         }
-        // Pinned here, so that `run` does not copy it.
-        call.run(pin!(async {
+        async move {
             let range = from_wire::range(wire).map_err(refuse)?;
             let mut range = call.authorize(range).await?;
             if !serializable {
@@ -76,63 +74,48 @@ impl<'a> KvService<'a> {
             )
             .await;
             self.reader.read(range).await
-        }))
-        .await
+        }
     }
 
     pub(crate) async fn put(
         &self,
-        request: Request<pb::PutRequest>,
+        call: &Call<'_>,
+        wire: pb::PutRequest,
     ) -> Result<EncodedResponse<pb::PutResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Put, request).await;
-        call.run(pin!(async {
-            let command = call.authorize(Command::Put(from_wire::put(wire))).await?;
-            let committed = self.writer.commit_rows(&call, command).await?;
-            let (CommandResponse::Put(result), reservation) = committed else {
-                return Err(unexpected_result());
-            };
-            let response = pb::PutResponse {
-                header: Some(self.connection.header_at(result.revision)),
-                prev_kv: result.previous.map(to_wire::key_value),
-            };
-            self.writer.respond(response, reservation).await
-        }))
-        .await
+        let command = call.authorize(Command::Put(from_wire::put(wire))).await?;
+        let committed = self.writer.commit_rows(call, command).await?;
+        let (CommandResponse::Put(result), reservation) = committed else {
+            return Err(unexpected_result());
+        };
+        let response = pb::PutResponse {
+            header: Some(self.connection.header_at(result.revision)),
+            prev_kv: result.previous.map(to_wire::key_value),
+        };
+        self.writer.respond(response, reservation).await
     }
 
     pub(crate) async fn delete_range(
         &self,
-        request: Request<pb::DeleteRangeRequest>,
+        call: &Call<'_>,
+        wire: pb::DeleteRangeRequest,
     ) -> Result<EncodedResponse<pb::DeleteRangeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::DeleteRange, request).await;
-        call.run(async {
-            let delete = from_wire::delete(wire).map_err(refuse)?;
-            let command = call.authorize(Command::DeleteRange(delete)).await?;
-            let committed = self.writer.commit_rows(&call, command).await?;
-            let (CommandResponse::Delete(result), reservation) = committed else {
-                return Err(unexpected_result());
-            };
-            count_keys(result.previous.len(), result.deleted);
-            let response = pb::DeleteRangeResponse {
-                header: Some(self.connection.header_at(result.revision)),
-                deleted: result.deleted as i64,
-                prev_kvs: result
-                    .previous
-                    .into_iter()
-                    .map(to_wire::key_value)
-                    .collect(),
-            };
-            self.writer.respond(response, reservation).await
-        })
-        .await
-    }
-
-    pub(crate) async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<EncodedResponse<pb::TxnResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Txn, request).await;
-        call.run(pin!(self.execute_txn(&call, wire))).await
+        let delete = from_wire::delete(wire).map_err(refuse)?;
+        let command = call.authorize(Command::DeleteRange(delete)).await?;
+        let committed = self.writer.commit_rows(call, command).await?;
+        let (CommandResponse::Delete(result), reservation) = committed else {
+            return Err(unexpected_result());
+        };
+        count_keys(result.previous.len(), result.deleted);
+        let response = pb::DeleteRangeResponse {
+            header: Some(self.connection.header_at(result.revision)),
+            deleted: result.deleted as i64,
+            prev_kvs: result
+                .previous
+                .into_iter()
+                .map(to_wire::key_value)
+                .collect(),
+        };
+        self.writer.respond(response, reservation).await
     }
 
     /// Authorizes and executes a transaction.
@@ -189,63 +172,48 @@ impl<'a> KvService<'a> {
 
     pub(crate) async fn compact(
         &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<EncodedResponse<pb::CompactionResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Compact, request).await;
-        call.run(async {
-            let command = Command::Compact {
-                revision: wire.revision,
-            };
-            let command = call.authorize(command).await?;
-            let CommandResponse::Compacted { revision } =
-                self.writer.commit(&call, command).await?
-            else {
-                return Err(unexpected_result());
-            };
-            if wire.physical {
-                let compaction = &self.store.compaction;
-                let removed = compaction.wait_until_removed(self.tenant, wire.revision);
-                during(Phase::Store, removed).await;
-            }
-            Ok(pb::CompactionResponse {
-                header: Some(self.connection.header_at(revision)),
-            })
+        call: &Call<'_>,
+        wire: pb::CompactionRequest,
+    ) -> Result<pb::CompactionResponse, Status> {
+        let command = Command::Compact {
+            revision: wire.revision,
+        };
+        let command = call.authorize(command).await?;
+        let CommandResponse::Compacted { revision } = self.writer.commit(call, command).await?
+        else {
+            return Err(unexpected_result());
+        };
+        if wire.physical {
+            let compaction = &self.store.compaction;
+            let removed = compaction.wait_until_removed(self.tenant, wire.revision);
+            during(Phase::Store, removed).await;
+        }
+        Ok(pb::CompactionResponse {
+            header: Some(self.connection.header_at(revision)),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn range_stream(
         &self,
-        request: Request<pb::RangeRequest>,
+        call: &Call<'_>,
+        wire: pb::RangeRequest,
     ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
-        let call = Call::begin_stream(self.connection, Rpc::RangeStream, request.metadata()).await;
-        let mut guard = call.guard();
-        let wire = request.into_inner();
-        let opened = call.open(self.open_range_stream(&call, wire)).await;
-        match opened {
-            Ok(pages) => {
-                let stream = futures::stream::unfold(Some((pages, guard)), |state| async move {
-                    let (pages, mut guard) = state?;
-                    match pages.next_page().await {
-                        Ok((Some(page), pages)) => Some((Ok(page), Some((pages, guard)))),
-                        Ok((None, _)) => {
-                            guard.code = Code::Ok;
-                            None
-                        }
-                        Err(status) => {
-                            guard.code = status.code();
-                            Some((Err(status), None))
-                        }
-                    }
-                });
-                Ok(Box::pin(stream))
+        let opened = call.open(self.open_range_stream(call, wire)).await?;
+        let stream = futures::stream::unfold(Some(opened), |state| async move {
+            let (pages, mut guard) = state?;
+            match pages.next_page().await {
+                Ok((Some(page), pages)) => Some((Ok(page), Some((pages, guard)))),
+                Ok((None, _)) => {
+                    guard.code = Code::Ok;
+                    None
+                }
+                Err(status) => {
+                    guard.code = status.code();
+                    Some((Err(status), None))
+                }
             }
-            Err(status) => {
-                guard.code = status.code();
-                Err(status)
-            }
-        }
+        });
+        Ok(Box::pin(stream))
     }
 
     async fn open_range_stream(

@@ -20,7 +20,7 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::state::lease_renewal;
 use holdfast_peer::{LeaseTimes, TimeToLive};
-use holdfast_proto::{Rpc, etcdserverpb as pb};
+use holdfast_proto::etcdserverpb as pb;
 use holdfast_runtime::shares::Resource;
 use holdfast_state::{
     Command, CommandResponse, LeaseLife, Refusal, RequestKind, Tenant, caller_bytes,
@@ -29,7 +29,7 @@ use keep_alive::KeepAliveStream;
 use leader::{LEADER_RETRY_DELAY, LeaderCalls, current_leader, not_leader};
 use std::sync::Arc;
 use std::time::Instant;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// Maximum number of a lease's keys that the audit log lists individually.
 const AUDITED_KEYS_MAX: usize = 1_000;
@@ -58,16 +58,6 @@ impl<'a> LeaseService<'a> {
             reader: TenantReader::new(connection),
             writer: TenantWriter::new(connection),
         }
-    }
-
-    pub(crate) async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<EncodedResponse<pb::LeaseGrantResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::LeaseGrant, request).await;
-        call.run(self.grant(&call, wire))
-            .await
-            .map(EncodedResponse::new)
     }
 
     /// Authorizes and grants a lease.
@@ -114,66 +104,51 @@ impl<'a> LeaseService<'a> {
         }
     }
 
-    pub(crate) async fn lease_revoke(
+    pub(crate) fn lease_revoke(
         &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<EncodedResponse<pb::LeaseRevokeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::LeaseRevoke, request).await;
+        call: &Call<'_>,
+        wire: pb::LeaseRevokeRequest,
+    ) -> impl Future<Output = Result<pb::LeaseRevokeResponse, Status>> {
         call.audit().set_object(&format!("{:x}", wire.id));
-        call.run(async {
+        async move {
             // Audit the lease's keys as this member knows them now.
             call.audit()
                 .set_affected_keys(Verb::Write, || self.keys_of(wire.id));
             let command = Command::LeaseRevoke { id: wire.id };
             let command = call.authorize(command).await?;
-            match self.writer.commit(&call, command).await? {
+            match self.writer.commit(call, command).await? {
                 CommandResponse::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
                     header: Some(self.connection.header_at(revision)),
                 }),
                 _ => Err(unexpected_result()),
             }
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     pub(crate) async fn lease_keep_alive(
         &self,
-        request: Request<RequestStream<pb::LeaseKeepAliveRequest>>,
+        call: &Call<'_>,
+        requests: RequestStream<pb::LeaseKeepAliveRequest>,
     ) -> Result<ResponseStream<pb::LeaseKeepAliveResponse>, Status> {
-        let call =
-            Call::begin_stream(self.connection, Rpc::LeaseKeepAlive, request.metadata()).await;
-        let mut guard = call.guard();
         let opened = async {
             call.check_login()?;
-            call.authorize(LeaseAccess).await
+            call.authorize(LeaseAccess).await?;
+            call.identity().cloned()
         };
-        let opened = call.open(opened).await;
-        let identity = match opened.and_then(|_| call.identity().cloned()) {
-            Ok(identity) => identity,
-            Err(status) => {
-                guard.code = status.code();
-                return Err(status);
-            }
-        };
+        let (identity, guard) = call.open(opened).await?;
         let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Degraded);
-        let responses = KeepAliveStream::new(
-            request.into_inner(),
-            self.connection.clone(),
-            identity,
-            end,
-            guard,
-        );
+        let responses =
+            KeepAliveStream::new(requests, self.connection.clone(), identity, end, guard);
         Ok(Box::pin(responses.into_responses()))
     }
 
-    pub(crate) async fn lease_time_to_live(
+    pub(crate) fn lease_time_to_live(
         &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<EncodedResponse<pb::LeaseTimeToLiveResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::LeaseTimeToLive, request).await;
+        call: &Call<'_>,
+        wire: pb::LeaseTimeToLiveRequest,
+    ) -> impl Future<Output = Result<EncodedResponse<pb::LeaseTimeToLiveResponse>, Status>> {
         call.audit().set_object(&format!("{:x}", wire.id));
-        call.run(async {
+        async move {
             if wire.keys {
                 call.audit().set_related_keys(|| self.keys_of(wire.id));
             }
@@ -239,46 +214,40 @@ impl<'a> LeaseService<'a> {
                     .with_reservation(reservation),
                 None => encode(),
             })
-        })
-        .await
+        }
     }
 
     pub(crate) async fn lease_leases(
         &self,
-        request: Request<pb::LeaseLeasesRequest>,
+        call: &Call<'_>,
+        _: pb::LeaseLeasesRequest,
     ) -> Result<EncodedResponse<pb::LeaseLeasesResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::LeaseLeases, request).await;
-        call.run(async {
-            // Refuse while the tenant's keys are incomplete, as in an import: its leases are then
-            // incomplete, too.
-            call.check_served(RequestKind::Read)?;
-            let authorized = call.authorize(LeaseAccess).await?;
-            let caller = authorized.caller().clone();
-            let leases = self.read_authorized(&caller, |access| {
-                Ok(self.tenant.leases.visible_count(access, &caller) as u64)
-            })?;
-            let cost = ReadCost {
-                keys: leases,
-                bytes: leases * LEASE_STATUS_BYTES,
-            };
-            self.reader
-                .read_list(cost, move |connection| {
-                    let tenant = &connection.tenant;
-                    let leases = LeaseService::new(connection)
-                        .read_authorized(&caller, |access| {
-                            tenant.leases.visible(access, &caller)
-                        })?;
-                    Ok(pb::LeaseLeasesResponse {
-                        header: Some(connection.header()),
-                        leases: leases
-                            .into_iter()
-                            .map(|id| pb::LeaseStatus { id })
-                            .collect(),
-                    })
+        // Refuse while the tenant's keys are incomplete, as in an import: its leases are then
+        // incomplete, too.
+        call.check_served(RequestKind::Read)?;
+        let authorized = call.authorize(LeaseAccess).await?;
+        let caller = authorized.caller().clone();
+        let leases = self.read_authorized(&caller, |access| {
+            Ok(self.tenant.leases.visible_count(access, &caller) as u64)
+        })?;
+        let cost = ReadCost {
+            keys: leases,
+            bytes: leases * LEASE_STATUS_BYTES,
+        };
+        self.reader
+            .read_list(cost, move |connection| {
+                let tenant = &connection.tenant;
+                let leases = LeaseService::new(connection)
+                    .read_authorized(&caller, |access| tenant.leases.visible(access, &caller))?;
+                Ok(pb::LeaseLeasesResponse {
+                    header: Some(connection.header()),
+                    leases: leases
+                        .into_iter()
+                        .map(|id| pb::LeaseStatus { id })
+                        .collect(),
                 })
-                .await
-        })
-        .await
+            })
+            .await
     }
 
     /// Minimum TTL of a lease: one and a half election timeouts, in whole seconds

@@ -11,7 +11,6 @@ use crate::calls::writer::TenantWriter;
 use holdfast_api::grpc::{status, to_wire};
 use holdfast_auth::{Duty, KeyRange, RequiredRole};
 use holdfast_connections::connection_memory::ConnectionMemory;
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::Identified;
 use holdfast_node::{Node, version};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
@@ -20,7 +19,7 @@ use holdfast_state::{Alarm, AlarmKind, Command, CommandResponse, Refusal, Tenant
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::Instant;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The quota that etcd reports if none is set, in bytes.
 const QUOTA_SHOWN_WITHOUT_LIMIT: i64 = i64::MAX;
@@ -47,261 +46,230 @@ impl<'a> MaintenanceService<'a> {
 
     pub(crate) async fn alarm(
         &self,
-        request: Request<pb::AlarmRequest>,
-    ) -> Result<EncodedResponse<pb::AlarmResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Alarm, request).await;
-        call.run(async {
-            use pb::alarm_request::AlarmAction;
-            call.authorize(PolicyOnly).await?;
-            let kind = match pb::AlarmType::try_from(wire.alarm) {
-                Ok(pb::AlarmType::None) => None,
-                Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
-                Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
-                Err(_) => return Err(refuse(Refusal::Malformed("unknown alarm type"))),
-            };
-            let action = AlarmAction::try_from(wire.action)
-                .map_err(|_| refuse(Refusal::Malformed("unknown alarm action")))?;
-            let alarm = |kind| Alarm {
-                member: wire.member_id,
-                kind,
-            };
-            if let Some(kind) = kind {
-                call.audit()
-                    .set_object(&format!("{:x}, {kind:?}", wire.member_id));
+        call: &Call<'_>,
+        wire: pb::AlarmRequest,
+    ) -> Result<pb::AlarmResponse, Status> {
+        use pb::alarm_request::AlarmAction;
+        call.authorize(PolicyOnly).await?;
+        let kind = match pb::AlarmType::try_from(wire.alarm) {
+            Ok(pb::AlarmType::None) => None,
+            Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
+            Ok(pb::AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
+            Err(_) => return Err(refuse(Refusal::Malformed("unknown alarm type"))),
+        };
+        let action = AlarmAction::try_from(wire.action)
+            .map_err(|_| refuse(Refusal::Malformed("unknown alarm action")))?;
+        let alarm = |kind| Alarm {
+            member: wire.member_id,
+            kind,
+        };
+        if let Some(kind) = kind {
+            call.audit()
+                .set_object(&format!("{:x}, {kind:?}", wire.member_id));
+        }
+        let changed = match (action, kind) {
+            (AlarmAction::Get, kind) => {
+                self.connection.linearizable().await?;
+                let wanted = |alarm: &Alarm| {
+                    kind.is_none_or(|kind| alarm.kind == kind)
+                        && (wire.member_id == 0 || alarm.member == wire.member_id)
+                };
+                self.tenant
+                    .alarms
+                    .list()
+                    .into_iter()
+                    .filter(wanted)
+                    .collect()
             }
-            let changed = match (action, kind) {
-                (AlarmAction::Get, kind) => {
-                    self.connection.linearizable().await?;
-                    let wanted = |alarm: &Alarm| {
-                        kind.is_none_or(|kind| alarm.kind == kind)
-                            && (wire.member_id == 0 || alarm.member == wire.member_id)
-                    };
-                    self.tenant
-                        .alarms
-                        .list()
-                        .into_iter()
-                        .filter(wanted)
-                        .collect()
-                }
-                // Raising no alarm is allowed and has no effect
-                // (docs/internals/etcd-behaviour.md §3.10).
-                (_, None) => {
-                    call.authorize(RoleOnly(RequiredRole::Duty(Duty::Maintenance)))
-                        .await?;
-                    Vec::new()
-                }
-                (AlarmAction::Activate, Some(kind)) => {
-                    self.change_alarm(&call, Command::RaiseAlarm(alarm(kind)))
-                        .await?
-                }
-                (AlarmAction::Deactivate, Some(kind)) => {
-                    self.change_alarm(&call, Command::ClearAlarm(alarm(kind)))
-                        .await?
-                }
-            };
-            Ok(pb::AlarmResponse {
-                header: Some(self.connection.header()),
-                alarms: changed.into_iter().map(to_wire::alarm).collect(),
-            })
+            // Raising no alarm is allowed and has no effect
+            // (docs/internals/etcd-behaviour.md §3.10).
+            (_, None) => {
+                call.authorize(RoleOnly(RequiredRole::Duty(Duty::Maintenance)))
+                    .await?;
+                Vec::new()
+            }
+            (AlarmAction::Activate, Some(kind)) => {
+                self.change_alarm(call, Command::RaiseAlarm(alarm(kind)))
+                    .await?
+            }
+            (AlarmAction::Deactivate, Some(kind)) => {
+                self.change_alarm(call, Command::ClearAlarm(alarm(kind)))
+                    .await?
+            }
+        };
+        Ok(pb::AlarmResponse {
+            header: Some(self.connection.header()),
+            alarms: changed.into_iter().map(to_wire::alarm).collect(),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn status(
         &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<EncodedResponse<pb::StatusResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::Status, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            let node = self.node;
-            let status = &node.raft.status;
-            let mut errors: Vec<String> = self
+        call: &Call<'_>,
+        _: pb::StatusRequest,
+    ) -> Result<pb::StatusResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        let node = self.node;
+        let status = &node.raft.status;
+        let mut errors: Vec<String> = self
+            .tenant
+            .alarms
+            .list()
+            .into_iter()
+            .map(|alarm| format!("memberID:{} alarm:{}", alarm.member, alarm.kind.name()))
+            .collect();
+        if status.leader() == 0 {
+            errors.push("etcdserver: no leader".to_owned());
+        }
+        if node.is_revoked() {
+            errors.push(status::REVOKED.to_owned());
+        }
+        if status.disk_full() {
+            errors.push("etcdserver: no space left on the log's disk".to_owned());
+        }
+        if node.store.disks.is_low() {
+            errors.push("etcdserver: this member's disk is nearly full".to_owned());
+        }
+        errors.extend(node.cluster.expiry_warnings.lock().iter().cloned());
+        // Other tenants than `default` get their revision, because the log's index would reveal
+        // how much their neighbours write.
+        let (committed, applied) = match self.tenant.id {
+            TenantId::DEFAULT => (status.committed(), status.applied()),
+            _ => {
+                let revision = self.tenant.revision().unsigned_abs();
+                (revision, revision)
+            }
+        };
+        // At least 1, because clients divide by the size.
+        let size = (self.tenant.quota_used_bytes() as i64).max(1);
+        Ok(pb::StatusResponse {
+            header: Some(self.connection.header()),
+            version: version::COMPATIBLE.to_owned(),
+            db_size: size,
+            leader: status.leader(),
+            raft_index: committed,
+            raft_term: status.term(),
+            raft_applied_index: applied,
+            errors,
+            db_size_in_use: size,
+            is_learner: node.is_learner(),
+            storage_version: version::STORAGE.to_owned(),
+            db_size_quota: self
                 .tenant
-                .alarms
-                .list()
-                .into_iter()
-                .map(|alarm| format!("memberID:{} alarm:{}", alarm.member, alarm.kind.name()))
-                .collect();
-            if status.leader() == 0 {
-                errors.push("etcdserver: no leader".to_owned());
-            }
-            if node.is_revoked() {
-                errors.push(status::REVOKED.to_owned());
-            }
-            if status.disk_full() {
-                errors.push("etcdserver: no space left on the log's disk".to_owned());
-            }
-            if node.store.disks.is_low() {
-                errors.push("etcdserver: this member's disk is nearly full".to_owned());
-            }
-            errors.extend(node.cluster.expiry_warnings.lock().iter().cloned());
-            // Other tenants than `default` get their revision, because the log's index would reveal
-            // how much their neighbours write.
-            let (committed, applied) = match self.tenant.id {
-                TenantId::DEFAULT => (status.committed(), status.applied()),
-                _ => {
-                    let revision = self.tenant.revision().unsigned_abs();
-                    (revision, revision)
-                }
-            };
-            // At least 1, because clients divide by the size.
-            let size = (self.tenant.quota_used_bytes() as i64).max(1);
-            Ok(pb::StatusResponse {
-                header: Some(self.connection.header()),
-                version: version::COMPATIBLE.to_owned(),
-                db_size: size,
-                leader: status.leader(),
-                raft_index: committed,
-                raft_term: status.term(),
-                raft_applied_index: applied,
-                errors,
-                db_size_in_use: size,
-                is_learner: node.is_learner(),
-                storage_version: version::STORAGE.to_owned(),
-                db_size_quota: self
-                    .tenant
-                    .quota_bytes()
-                    .map_or(QUOTA_SHOWN_WITHOUT_LIMIT, |quota| quota as i64),
-                downgrade_info: Some(pb::DowngradeInfo::default()),
-            })
+                .quota_bytes()
+                .map_or(QUOTA_SHOWN_WITHOUT_LIMIT, |quota| quota as i64),
+            downgrade_info: Some(pb::DowngradeInfo::default()),
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn defragment(
         &self,
-        request: Request<pb::DefragmentRequest>,
-    ) -> Result<EncodedResponse<pb::DefragmentResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::Defragment, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            let started_at = Instant::now();
-            self.node
-                .store
-                .compaction
-                .wait_until_removed(self.tenant, self.tenant.compacted())
-                .await;
-            match self.node.store.defragmentations.run(self.tenant.id).await {
-                Some(true) => {}
-                Some(false) => {
-                    return Err(Status::data_loss(
-                        "etcdserver: cannot defragment: this member's store is damaged",
-                    ));
-                }
-                None => return Err(Status::unavailable("etcdserver: server stopped")),
+        call: &Call<'_>,
+        _: pb::DefragmentRequest,
+    ) -> Result<pb::DefragmentResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        let started_at = Instant::now();
+        self.node
+            .store
+            .compaction
+            .wait_until_removed(self.tenant, self.tenant.compacted())
+            .await;
+        match self.node.store.defragmentations.run(self.tenant.id).await {
+            Some(true) => {}
+            Some(false) => {
+                return Err(Status::data_loss(
+                    "etcdserver: cannot defragment: this member's store is damaged",
+                ));
             }
-            self.node
-                .store
-                .metrics
-                .record_defragmentation(started_at.elapsed());
-            // etcd 3.7 sends no header (docs/internals/etcd-behaviour.md §1.3).
-            Ok(pb::DefragmentResponse { header: None })
-        })
-        .await
-        .map(EncodedResponse::new)
+            None => return Err(Status::unavailable("etcdserver: server stopped")),
+        }
+        self.node
+            .store
+            .metrics
+            .record_defragmentation(started_at.elapsed());
+        // etcd 3.7 sends no header (docs/internals/etcd-behaviour.md §1.3).
+        Ok(pb::DefragmentResponse { header: None })
     }
 
     pub(crate) async fn hash(
         &self,
-        request: Request<pb::HashRequest>,
-    ) -> Result<EncodedResponse<pb::HashResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::Hash, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            let started_at = Instant::now();
-            let hash = self.hash_of(call.identity()?, 0).await?;
-            self.node.store.metrics.record_hash(started_at.elapsed());
-            Ok(pb::HashResponse {
-                header: Some(self.connection.header_at(hash.revision)),
-                hash: hash.hash,
-            })
+        call: &Call<'_>,
+        _: pb::HashRequest,
+    ) -> Result<pb::HashResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        let started_at = Instant::now();
+        let hash = self.hash_of(call.identity()?, 0).await?;
+        self.node.store.metrics.record_hash(started_at.elapsed());
+        Ok(pb::HashResponse {
+            header: Some(self.connection.header_at(hash.revision)),
+            hash: hash.hash,
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn hash_kv(
         &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<EncodedResponse<pb::HashKvResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::HashKv, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            self.connection.catch_up(Rpc::HashKv).await?;
-            let hash = self.hash_of(call.identity()?, wire.revision).await?;
-            Ok(pb::HashKvResponse {
-                header: Some(self.connection.header_at(hash.revision)),
-                hash: hash.hash,
-                compact_revision: hash.compact_revision,
-                hash_revision: hash.hash_revision,
-            })
+        call: &Call<'_>,
+        wire: pb::HashKvRequest,
+    ) -> Result<pb::HashKvResponse, Status> {
+        call.authorize(PolicyOnly).await?;
+        self.connection.catch_up(Rpc::HashKv).await?;
+        let hash = self.hash_of(call.identity()?, wire.revision).await?;
+        Ok(pb::HashKvResponse {
+            header: Some(self.connection.header_at(hash.revision)),
+            hash: hash.hash,
+            compact_revision: hash.compact_revision,
+            hash_revision: hash.hash_revision,
         })
-        .await
-        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn snapshot(
         &self,
-        request: Request<pb::SnapshotRequest>,
+        call: &Call<'_>,
+        _: pb::SnapshotRequest,
     ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
-        let call = Call::begin_stream(self.connection, Rpc::Snapshot, request.metadata()).await;
         call.audit().set_related_keys(|| [KeyRange::All]);
         if snapshot::has_all_tenants(self.connection) {
             call.audit()
                 .set_platform_action(None, "request a snapshot of the cluster".to_owned());
         }
-        let mut guard = call.guard();
         let open = async {
-            let allows_stale = snapshot::allows_stale(self.connection, request.metadata());
+            let allows_stale = snapshot::allows_stale(self.connection, call.metadata());
             let is_current = snapshot::catch_up(self.connection, allows_stale).await;
             call.authorize(PolicyOnly).await?;
             if !is_current {
                 snapshot::check_stale(allows_stale)?;
             }
-            Ok(())
+            call.identity().cloned()
         };
-        match call.open(open).await {
-            Ok(()) => {
-                let identity = call.identity()?.clone();
-                Ok(snapshot::stream(
-                    self.connection.clone(),
-                    identity,
-                    request.metadata(),
-                    guard,
-                ))
-            }
-            Err(status) => {
-                guard.code = status.code();
-                Err(status)
-            }
-        }
+        let (identity, guard) = call.open(open).await?;
+        Ok(snapshot::stream(
+            self.connection.clone(),
+            identity,
+            call.metadata(),
+            guard,
+        ))
     }
 
-    pub(crate) async fn move_leader(
+    pub(crate) fn move_leader(
         &self,
-        request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<EncodedResponse<pb::MoveLeaderResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::MoveLeader, request).await;
+        call: &Call<'_>,
+        wire: pb::MoveLeaderRequest,
+    ) -> impl Future<Output = Result<pb::MoveLeaderResponse, Status>> {
         call.audit().set_object(&format!("{:x}", wire.target_id));
-        call.run(async {
+        async move {
             call.authorize(PolicyOnly).await?;
             self.node.move_leader(wire.target_id).await?;
             Ok(pb::MoveLeaderResponse { header: None })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn downgrade(
+    pub(crate) fn downgrade(
         &self,
-        request: Request<pb::DowngradeRequest>,
-    ) -> Result<EncodedResponse<pb::DowngradeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::Downgrade, request).await;
+        call: &Call<'_>,
+        wire: pb::DowngradeRequest,
+    ) -> impl Future<Output = Result<pb::DowngradeResponse, Status>> {
         call.audit().set_object(&wire.version);
-        call.run(async {
+        async move {
             use pb::downgrade_request::DowngradeAction;
             call.authorize(PolicyOnly).await?;
             self.connection.linearizable().await?;
@@ -329,9 +297,7 @@ impl<'a> MaintenanceService<'a> {
                 header: Some(self.connection.header()),
                 version: version::cluster_version_text(cluster),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     async fn change_alarm(&self, call: &Call<'_>, command: Command) -> Result<Vec<Alarm>, Status> {

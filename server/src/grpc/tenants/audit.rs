@@ -20,14 +20,14 @@ use holdfast_login::Identified;
 use holdfast_node::audit::recorded_rpcs;
 use holdfast_node::cluster::AuditSearch;
 use holdfast_peer::CallError;
+use holdfast_proto::admin as pb;
 use holdfast_proto::peer::{AuditGap, AuditRecord, AuditRequest, AuditResponse};
-use holdfast_proto::{Rpc, admin as pb};
 use holdfast_runtime::shares::{Charge, Resource};
 use holdfast_state::caller_bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 /// A message ends when its records have this size.
 const MESSAGE_BYTES: usize = 64 << 10;
@@ -41,22 +41,14 @@ const GAPS_MESSAGE: &str = "etcdserver: the audit log has gaps in the requested 
 impl TenantsService<'_> {
     pub(crate) async fn tenant_audit(
         &self,
-        request: Request<pb::TenantAuditRequest>,
+        call: &Call<'_>,
+        wire: pb::TenantAuditRequest,
     ) -> Result<ResponseStream<pb::TenantAuditResponse>, Status> {
-        let call = Call::begin_stream(self.connection, Rpc::TenantAudit, request.metadata()).await;
-        let mut guard = call.guard();
         let opened = call.open(async {
             call.authorize(PolicyOnly).await?;
-            ClusterSearch::new(
-                self.connection,
-                call.identity()?.clone(),
-                request.into_inner(),
-            )
-            .map(Box::new)
+            ClusterSearch::new(self.connection, call.identity()?.clone(), wire).map(Box::new)
         });
-        let search = opened
-            .await
-            .inspect_err(|status| guard.code = status.code())?;
+        let (search, guard) = opened.await?;
         let handler = move |sender| async move { search.run(sender).await };
         Ok(file_stream::start(
             guard,

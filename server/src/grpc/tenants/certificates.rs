@@ -14,15 +14,15 @@ use holdfast_certs::CaKey;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::admission::client_certificates::ca_to_wire;
+use holdfast_proto::admin as pb;
 use holdfast_proto::peer::{CertificatesRequest, CertificatesResponse};
-use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::caller_bytes;
 use holdfast_storage::TenantId;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// How long a member may take. Below the 5 s for which `holdfastctl` waits by default.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,65 +33,62 @@ const USER_BYTES_MAX: usize = 2_048;
 impl TenantsService<'_> {
     pub(crate) async fn tenant_certificates(
         &self,
-        request: Request<pb::TenantCertificatesRequest>,
+        call: &Call<'_>,
+        wire: pb::TenantCertificatesRequest,
     ) -> Result<EncodedResponse<pb::TenantCertificatesResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantCertificates, request).await;
-        call.run(async {
-            call.authorize(PolicyOnly).await?;
-            if wire
-                .user
-                .as_ref()
-                .is_some_and(|user| user.len() > USER_BYTES_MAX)
-            {
-                return Err(Status::invalid_argument(format!(
-                    "etcdserver: the user must have at most {USER_BYTES_MAX} bytes"
-                )));
-            }
-            let (traffic, node) = (
-                &self.connection.traffic,
-                self.connection.worker.node.clone(),
-            );
-            // A tenant has only one listing at a time on this member.
-            let listing_lock = traffic.certificate_listing.clone().lock_owned().await;
-            let local = traffic.certificates.list(wire.user.as_deref());
-            let caller = &call.identity()?.caller;
-            let request = CertificatesRequest {
-                hello: None,
-                tenant: self.tenant.id.0,
-                user: wire.user,
-                caller: caller_bytes(caller).into(),
-            };
-            // A client must not be able to cancel the calls: many resets would close the
-            // connections between the members.
-            let collecting = tokio::spawn(async move {
-                (
-                    MemberCertificateLists::collect(&node, &request, &local).await,
-                    listing_lock,
-                )
-            });
-            let (mut lists, _listing_lock) = collecting.await.map_err(|_| background_failed())?;
-            let trusted = trusted_cas(self.connection)?;
-            let trusted = trusted.iter().map(|ca| ca_to_wire(ca).encode_to_vec());
-            lists.encoded_cas.extend(trusted.map(Bytes::from));
-            if let Some(member) = lists.unanswered.first().filter(|_| !wire.allow_partial) {
-                return Err(Status::unavailable(format!(
-                    "etcdserver: certificates are missing from member {:x} \"{}\": {}",
-                    member.member_id, member.name, member.reason
-                )));
-            }
-            let cost = ReadCost {
-                keys: lists.encoded.len() as u64,
-                bytes: (lists.encoded.iter().chain(&lists.encoded_cas))
-                    .map(|bytes| bytes.len() as u64)
-                    .sum(),
-            };
-            let lists = Arc::new(lists);
-            let merge = move |_: &Arc<Connection>| lists.merge();
-            TenantReader::new(self.connection)
-                .read_list(cost, merge)
-                .await
-        })
-        .await
+        call.authorize(PolicyOnly).await?;
+        if wire
+            .user
+            .as_ref()
+            .is_some_and(|user| user.len() > USER_BYTES_MAX)
+        {
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: the user must have at most {USER_BYTES_MAX} bytes"
+            )));
+        }
+        let (traffic, node) = (
+            &self.connection.traffic,
+            self.connection.worker.node.clone(),
+        );
+        // A tenant has only one listing at a time on this member.
+        let listing_lock = traffic.certificate_listing.clone().lock_owned().await;
+        let local = traffic.certificates.list(wire.user.as_deref());
+        let caller = &call.identity()?.caller;
+        let request = CertificatesRequest {
+            hello: None,
+            tenant: self.tenant.id.0,
+            user: wire.user,
+            caller: caller_bytes(caller).into(),
+        };
+        // A client must not be able to cancel the calls: many resets would close the
+        // connections between the members.
+        let collecting = tokio::spawn(async move {
+            (
+                MemberCertificateLists::collect(&node, &request, &local).await,
+                listing_lock,
+            )
+        });
+        let (mut lists, _listing_lock) = collecting.await.map_err(|_| background_failed())?;
+        let trusted = trusted_cas(self.connection)?;
+        let trusted = trusted.iter().map(|ca| ca_to_wire(ca).encode_to_vec());
+        lists.encoded_cas.extend(trusted.map(Bytes::from));
+        if let Some(member) = lists.unanswered.first().filter(|_| !wire.allow_partial) {
+            return Err(Status::unavailable(format!(
+                "etcdserver: certificates are missing from member {:x} \"{}\": {}",
+                member.member_id, member.name, member.reason
+            )));
+        }
+        let cost = ReadCost {
+            keys: lists.encoded.len() as u64,
+            bytes: (lists.encoded.iter().chain(&lists.encoded_cas))
+                .map(|bytes| bytes.len() as u64)
+                .sum(),
+        };
+        let lists = Arc::new(lists);
+        let merge = move |_: &Arc<Connection>| lists.merge();
+        TenantReader::new(self.connection)
+            .read_list(cost, merge)
+            .await
     }
 }
 

@@ -18,7 +18,6 @@ use crate::security::barred_cas;
 use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Policy};
 use holdfast_config::Config;
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge, uid_host_name,
 };
@@ -26,7 +25,7 @@ use holdfast_login::unix_now;
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::cluster::usage::{LISTED_TENANTS_MAX, local_usage};
 use holdfast_node::state::State;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::{
     Command, CommandResponse, DEFAULT_LIMITS, ServingState, Tenant, TenantChange, TenantError,
     TenantMode, TenantRecord, TenantUid,
@@ -36,7 +35,7 @@ use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// How long a list waits for the usage of tenants that are still loading after a start.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,13 +68,13 @@ impl<'a> TenantsService<'a> {
         }
     }
 
-    pub(crate) async fn tenant_create(
+    pub(crate) fn tenant_create(
         &self,
-        request: Request<pb::TenantCreateRequest>,
-    ) -> Result<EncodedResponse<pb::TenantCreateResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantCreate, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantCreateRequest,
+    ) -> impl Future<Output = Result<pb::TenantCreateResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             check_not_uid(&wire.name)?;
             self.wait_for_due_purge(&wire.name).await?;
@@ -106,25 +105,23 @@ impl<'a> TenantsService<'a> {
                 now: unix_now(),
                 owner,
             };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let tenant = Some(self.change_tenant(call, Command::Tenant(change)).await?);
             let mut warning = String::new();
             if self.config.lacks_backup_key() {
                 warning.push_str(super::maintenance::snapshot::NO_BACKUP_KEY);
                 tracing::warn!("{warning}");
             }
             Ok(pb::TenantCreateResponse { tenant, warning })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_list(
+    pub(crate) fn tenant_list(
         &self,
-        request: Request<pb::TenantListRequest>,
-    ) -> Result<EncodedResponse<pb::TenantListResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantList, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantListRequest,
+    ) -> impl Future<Output = Result<pb::TenantListResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             self.connection.linearizable().await?;
             let authorized = call.authorize(PolicyOnly).await?;
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
@@ -174,19 +171,17 @@ impl<'a> TenantsService<'a> {
                 usage::collect(self.connection, &mut tenants).await?;
             }
             Ok(pb::TenantListResponse { tenants, more })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_rename(
+    pub(crate) fn tenant_rename(
         &self,
-        request: Request<pb::TenantRenameRequest>,
-    ) -> Result<EncodedResponse<pb::TenantRenameResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantRename, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantRenameRequest,
+    ) -> impl Future<Output = Result<pb::TenantRenameResponse, Status>> {
         call.audit()
             .set_object(&format!("{}, {}", wire.name, wire.new_name));
-        call.run(async {
+        async move {
             call.check_policy().await?;
             check_not_uid(&wire.new_name)?;
             let change = TenantChange::Rename {
@@ -196,9 +191,7 @@ impl<'a> TenantsService<'a> {
             // Name the new name only after the rename has succeeded. Until then, it may be that of
             // another tenant.
             let action = format!("rename from {:?}", wire.name);
-            let tenant = self
-                .change_named(&call, &wire.name, change, &action)
-                .await?;
+            let tenant = self.change_named(call, &wire.name, change, &action).await?;
             if let Some(uid) = TenantUid::parse(&tenant.uid) {
                 call.audit()
                     .set_platform_action(Some(uid), format!("{action} to {:?}", tenant.name));
@@ -206,18 +199,16 @@ impl<'a> TenantsService<'a> {
             Ok(pb::TenantRenameResponse {
                 tenant: Some(tenant),
             })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_set_mode(
+    pub(crate) fn tenant_set_mode(
         &self,
-        request: Request<pb::TenantSetModeRequest>,
-    ) -> Result<EncodedResponse<pb::TenantSetModeResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantSetMode, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantSetModeRequest,
+    ) -> impl Future<Output = Result<pb::TenantSetModeResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let (mode, action) = match pb::TenantMode::try_from(wire.mode) {
                 Ok(pb::TenantMode::Active) => (TenantMode::Active, "resume"),
@@ -231,20 +222,18 @@ impl<'a> TenantsService<'a> {
                 name: wire.name.clone(),
                 mode,
             };
-            let tenant = Some(self.change_named(&call, &wire.name, change, action).await?);
+            let tenant = Some(self.change_named(call, &wire.name, change, action).await?);
             Ok(pb::TenantSetModeResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_delete(
+    pub(crate) fn tenant_delete(
         &self,
-        request: Request<pb::TenantDeleteRequest>,
-    ) -> Result<EncodedResponse<pb::TenantDeleteResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantDelete, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantDeleteRequest,
+    ) -> impl Future<Output = Result<pb::TenantDeleteResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let grace = match wire.grace_seconds {
                 None => DEFAULT_GRACE_SECS,
@@ -269,41 +258,36 @@ impl<'a> TenantsService<'a> {
                 name: wire.name.clone(),
                 purged_at: clocks.median_unix_seconds().saturating_add(grace),
             };
-            let tenant = Some(self.change_named(&call, &wire.name, change, &action).await?);
+            let tenant = Some(self.change_named(call, &wire.name, change, &action).await?);
             Ok(pb::TenantDeleteResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_undelete(
+    pub(crate) fn tenant_undelete(
         &self,
-        request: Request<pb::TenantUndeleteRequest>,
-    ) -> Result<EncodedResponse<pb::TenantUndeleteResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantUndelete, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantUndeleteRequest,
+    ) -> impl Future<Output = Result<pb::TenantUndeleteResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             let change = TenantChange::Undelete {
                 name: wire.name.clone(),
             };
             let tenant = Some(
-                self.change_named(&call, &wire.name, change, "undelete")
+                self.change_named(call, &wire.name, change, "undelete")
                     .await?,
             );
             Ok(pb::TenantUndeleteResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
-    pub(crate) async fn tenant_register_client_cas(
+    pub(crate) fn tenant_register_client_cas(
         &self,
-        request: Request<pb::TenantRegisterClientCasRequest>,
-    ) -> Result<EncodedResponse<pb::TenantRegisterClientCasResponse>, Status> {
-        let (call, wire) =
-            Call::begin(self.connection, Rpc::TenantRegisterClientCas, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantRegisterClientCasRequest,
+    ) -> impl Future<Output = Result<pb::TenantRegisterClientCasResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let (id, record) = {
@@ -329,74 +313,64 @@ impl<'a> TenantsService<'a> {
                 uid: record.uid,
                 registration,
             };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let tenant = Some(self.change_tenant(call, Command::Tenant(change)).await?);
             Ok(pb::TenantRegisterClientCasResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     pub(crate) async fn tenant_get_own(
         &self,
-        request: Request<pb::TenantGetOwnRequest>,
-    ) -> Result<EncodedResponse<pb::TenantGetOwnResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantGetOwn, request).await;
-        call.run(async {
-            self.connection.linearizable().await?;
-            // A client can then rely on this member accepting the CAs in the response.
-            self.state.wait_for_listeners().await;
-            call.authorize(PolicyOnly).await?;
-            let record = self.own_record()?;
-            let mut tenant = Some(for_own_users(self.tenant_to_wire(self.tenant.id, &record)));
-            if wire.all_members {
-                usage::collect(self.connection, tenant.as_mut_slice()).await?;
-            }
-            Ok(pb::TenantGetOwnResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        call: &Call<'_>,
+        wire: pb::TenantGetOwnRequest,
+    ) -> Result<pb::TenantGetOwnResponse, Status> {
+        self.connection.linearizable().await?;
+        // A client can then rely on this member accepting the CAs in the response.
+        self.state.wait_for_listeners().await;
+        call.authorize(PolicyOnly).await?;
+        let record = self.own_record()?;
+        let mut tenant = Some(for_own_users(self.tenant_to_wire(self.tenant.id, &record)));
+        if wire.all_members {
+            usage::collect(self.connection, tenant.as_mut_slice()).await?;
+        }
+        Ok(pb::TenantGetOwnResponse { tenant })
     }
 
     pub(crate) async fn tenant_set_client_cas(
         &self,
-        request: Request<pb::TenantSetClientCasRequest>,
-    ) -> Result<EncodedResponse<pb::TenantSetClientCasResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantSetClientCas, request).await;
-        call.run(async {
-            call.check_policy().await?;
-            self.connection.linearizable().await?;
-            // The command carries this log index, which says how recent the permissions were that
-            // authorized it.
-            let authorized_at = self.connection.node().raft.status.applied();
-            self.wait_until_applied(self.tenant).await?;
-            let record = self.own_record()?;
-            // The command applies only to this record, so a removed CA cannot register itself.
-            self.connection.check_ca_in(&record)?;
-            self.check_cas_not_shared(self.tenant.id)?;
-            let request = RegistrationRequest {
-                applicant: Applicant::Tenant,
-                client_ca_pem: &wire.client_ca_pem,
-                accepts_platform_ca: wire.accepts_platform_ca,
-                proof_pem: &wire.proof_pem,
-                // Unless forced, the new CAs must still accept the caller's own certificate.
-                keeps_access: self
-                    .connection
-                    .certificate
-                    .as_deref()
-                    .filter(|_| self.connection.is_of_tenant && !wire.force),
-            };
-            let verified = self
-                .registration_check()
-                .verify(self.tenant.id, &record, request);
-            let registration = verified.map_err(refused)?;
-            call.audit()
-                .set_long_object(&actions::describe_registration(&record, &registration));
-            let command = Command::SetClientCas(registration, authorized_at);
-            let tenant = Some(for_own_users(self.change_tenant(&call, command).await?));
-            Ok(pb::TenantSetClientCasResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        call: &Call<'_>,
+        wire: pb::TenantSetClientCasRequest,
+    ) -> Result<pb::TenantSetClientCasResponse, Status> {
+        call.check_policy().await?;
+        self.connection.linearizable().await?;
+        // The command carries this log index, which says how recent the permissions were that
+        // authorized it.
+        let authorized_at = self.connection.node().raft.status.applied();
+        self.wait_until_applied(self.tenant).await?;
+        let record = self.own_record()?;
+        // The command applies only to this record, so a removed CA cannot register itself.
+        self.connection.check_ca_in(&record)?;
+        self.check_cas_not_shared(self.tenant.id)?;
+        let request = RegistrationRequest {
+            applicant: Applicant::Tenant,
+            client_ca_pem: &wire.client_ca_pem,
+            accepts_platform_ca: wire.accepts_platform_ca,
+            proof_pem: &wire.proof_pem,
+            // Unless forced, the new CAs must still accept the caller's own certificate.
+            keeps_access: self
+                .connection
+                .certificate
+                .as_deref()
+                .filter(|_| self.connection.is_of_tenant && !wire.force),
+        };
+        let verified = self
+            .registration_check()
+            .verify(self.tenant.id, &record, request);
+        let registration = verified.map_err(refused)?;
+        call.audit()
+            .set_long_object(&actions::describe_registration(&record, &registration));
+        let command = Command::SetClientCas(registration, authorized_at);
+        let tenant = Some(for_own_users(self.change_tenant(call, command).await?));
+        Ok(pb::TenantSetClientCasResponse { tenant })
     }
 
     /// Changes the tenant that has `name` when the command is applied, and adds `action` to the
@@ -480,7 +454,7 @@ impl<'a> TenantsService<'a> {
 
     fn is_platform_admin(&self, caller: &Caller) -> bool {
         let auth = self.tenant.auth();
-        auth.authorize(caller, Some(Policy::PlatformAdmin), PolicyOnly)
+        auth.authorize(caller, Policy::PlatformAdmin, PolicyOnly)
             .is_ok()
     }
 

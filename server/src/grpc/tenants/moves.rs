@@ -30,11 +30,7 @@ const REFERENCE_BYTES_MAX: usize = 64;
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl TenantsService<'_> {
-    pub(crate) async fn tenant_move(
-        &self,
-        request: Request<pb::TenantMoveRequest>,
-    ) -> Result<EncodedResponse<pb::TenantMoveResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantMove, request).await;
+    pub(crate) fn tenant_move(&self, call: &Call<'_>, wire: pb::TenantMoveRequest) -> impl Future<Output = Result<pb::TenantMoveResponse, Status>> {
         let urls = wire.target_urls[..wire.target_urls.len().min(MOVE_URLS_MAX)].join(",");
         let accepted = Risk::parse_all(&wire.accept)
             .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")));
@@ -43,23 +39,21 @@ impl TenantsService<'_> {
             object += &format!(" accepting {}", Risk::names(bits));
         }
         call.audit().set_object(object.trim_end());
-        call.run(async {
+        async move {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let accepted = accepted?;
             loop {
                 let (id, record) = self.record_named(&wire.name)?;
                 let result =
-                    Box::pin(self.execute_action(&call, (id, &record), &wire, accepted)).await;
+                    Box::pin(self.execute_action(call, (id, &record), &wire, accepted)).await;
                 // Retry if the leader has restarted the copy since the read, which gives the move a
                 // new ID. The loop ends, because each restart needs a failed copy.
                 if result.is_ok() || !was_restarted(&record, &self.record_named(&wire.name)?.1) {
                     return result;
                 }
             }
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 
     pub(super) fn record_named(&self, name: &str) -> Result<(TenantId, Arc<TenantRecord>), Status> {

@@ -7,23 +7,22 @@ use super::audit::failure_reason;
 use super::{TenantsService, refused, usage};
 use crate::calls::call::Call;
 use crate::grpc::requirements::PolicyOnly;
-use holdfast_connections::response_body::EncodedResponse;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::{
     Command, CopyPath, CopyState, REVISION_STEP, ServingState, Tenant, TenantChange, TenantError,
     Validator, raised_revision, stored_revision,
 };
 use holdfast_storage::TenantId;
-use tonic::{Request, Status};
+use tonic::Status;
 
 impl TenantsService<'_> {
-    pub(crate) async fn tenant_reset(
+    pub(crate) fn tenant_reset(
         &self,
-        request: Request<pb::TenantResetRequest>,
-    ) -> Result<EncodedResponse<pb::TenantResetResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantReset, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantResetRequest,
+    ) -> impl Future<Output = Result<pb::TenantResetResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let (id, record) = self.record_named(&wire.name)?;
@@ -32,7 +31,8 @@ impl TenantsService<'_> {
             // A repeated request finds the tenant already reset, and changes nothing.
             if old.serving.is(ServingState::AwaitingRollback) && !old.quarantine.is_active() {
                 call.authorize(PolicyOnly).await?;
-                return Ok(self.tenant_to_wire(id, &record));
+                let tenant = Some(self.tenant_to_wire(id, &record));
+                return Ok(pb::TenantResetResponse { tenant });
             }
             self.check_no_good_copy(id, wire.force).await?;
             // The new tenant inherits the revocations, so that revoked credentials stay so.
@@ -58,16 +58,14 @@ impl TenantsService<'_> {
                 last_revision: (raised - REVISION_STEP).max(0).unsigned_abs(),
                 revocations: revocations.into(),
             });
-            let new = self.change_tenant(&call, command).await?;
+            let new = self.change_tenant(call, command).await?;
             tracing::warn!(
                 tenant = new.name,
                 last_revision,
                 "reset a tenant that was damaged on all members; it awaits a rollback"
             );
-            Ok(new)
-        })
-        .await
-        .map(|new| EncodedResponse::new(pb::TenantResetResponse { tenant: Some(new) }))
+            Ok(pb::TenantResetResponse { tenant: Some(new) })
+        }
     }
 
     /// Refuses a tenant of which a member may have a good copy. `is_forced` gives up the copies

@@ -2,30 +2,27 @@
 
 use super::{TenantsService, actions, moves};
 use crate::calls::call::Call;
-use holdfast_connections::response_body::EncodedResponse;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::{TenantLimit, TenantLimits, TenantOwner, TenantUpdate};
 use std::collections::HashMap;
 use std::sync::Arc;
-use tonic::{Request, Status};
+use tonic::Status;
 
 impl TenantsService<'_> {
-    pub(crate) async fn tenant_update(
+    pub(crate) fn tenant_update(
         &self,
-        request: Request<pb::TenantUpdateRequest>,
-    ) -> Result<EncodedResponse<pb::TenantUpdateResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantUpdate, request).await;
+        call: &Call<'_>,
+        wire: pb::TenantUpdateRequest,
+    ) -> impl Future<Output = Result<pb::TenantUpdateResponse, Status>> {
         call.audit().set_object(&wire.name);
-        call.run(async {
+        async move {
             call.check_policy().await?;
             let update = checked_update(&wire)?;
             let action = actions::describe_update(&update);
-            let changed = self.change_named(&call, &wire.name, update.into(), &action);
+            let changed = self.change_named(call, &wire.name, update.into(), &action);
             let tenant = Some(changed.await?);
             Ok(pb::TenantUpdateResponse { tenant })
-        })
-        .await
-        .map(EncodedResponse::new)
+        }
     }
 }
 

@@ -38,7 +38,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// Maximum number of requests handled before the next events are sent.
 const REQUESTS_PER_POLL: usize = 64;
@@ -67,20 +67,12 @@ impl<'a> WatchService<'a> {
 
     pub(crate) async fn watch(
         &self,
-        request: Request<RequestStream<pb::WatchRequest>>,
+        call: &Call<'_>,
+        requests: RequestStream<pb::WatchRequest>,
     ) -> Result<ResponseStream<encoded::WatchResponse>, Status> {
-        let call = Call::begin_stream(self.connection, Rpc::Watch, request.metadata()).await;
-        let mut guard = call.guard();
         // An unauthenticated client gets a stream that rejects every watch
         // (docs/internals/etcd-behaviour.md §3.7).
-        let opened = match call.check_login() {
-            Ok(()) => call.open_unidentified().await,
-            Err(status) => Err(status),
-        };
-        if let Err(status) = opened {
-            guard.code = status.code();
-            return Err(status);
-        }
+        let guard = call.open_unidentified().await?;
         let identity = call.identity().cloned();
         let by_token = identity
             .as_ref()
@@ -119,7 +111,7 @@ impl<'a> WatchService<'a> {
         });
         let responses = WatchStream {
             id,
-            requests: Some(request.into_inner()),
+            requests: Some(requests),
             phase: Phase::Open,
             sink,
             connection: self.connection.clone(),

@@ -106,11 +106,9 @@ pub(super) fn was_permitted_throughout(
 /// (docs/internals/etcd-behaviour.md §3.7).
 pub fn denial_reason(denied: Denied) -> String {
     let code = match denied {
-        Denied::NoPolicy
-        | Denied::NotPermitted
-        | Denied::Disagree
-        | Denied::NeedsCertificate
-        | Denied::Revoked => "PermissionDenied",
+        Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate | Denied::Revoked => {
+            "PermissionDenied"
+        }
         Denied::Unidentified => "InvalidArgument",
         Denied::InvalidToken => "Unauthenticated",
     };

@@ -231,7 +231,7 @@ impl Searcher {
                 // Decoding these responses would occupy both threads of the test. The bystander
                 // could then not send, and that time would count as a delay by the server.
                 let list = |raw: Raw| async move {
-                    let list = raw.call_by_path(Rpc::LeaseLeases.path(), Bytes::new());
+                    let list = raw.call_by_path(Rpc::LeaseLeases.row().path, Bytes::new());
                     assert!(list.await.unwrap().unwrap().len() as i64 > 4 * LEASES);
                 };
                 bystander.beside(at_once(raw, CONCURRENT_CALLS, list)).await

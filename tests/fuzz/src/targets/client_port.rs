@@ -97,7 +97,7 @@ impl Service for Handlers {
         let Some(rpc) = str::from_utf8(call.path()).ok().and_then(Rpc::from_path) else {
             return gate::refuse(&self.memory, StatusCode::NOT_FOUND);
         };
-        assert_eq!(rpc.path().as_bytes(), call.path());
+        assert_eq!(rpc.row().path.as_bytes(), call.path());
         let kept = KeptHead::new(&self.observed, &call.metadata, 0);
         let (memory, request_memory) = (self.memory.clone(), Arc::new(call.request_memory));
         let mut body = CountedBody::new(call.body, request_memory.clone(), rpc == Rpc::Watch);
@@ -297,13 +297,16 @@ pub(crate) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let cancel = vec![step::FRAME, wire::RST_STREAM, 0, 0, 4, 0, 0, 0, 8];
     let timeout = "\ngrpc-timeout 1m";
     let expiring = [
-        call(Rpc::Watch.path(), timeout),
-        call(Rpc::Lock.path(), timeout),
+        call(Rpc::Watch.row().path, timeout),
+        call(Rpc::Lock.row().path, timeout),
         data(0),
         vec![step::WAIT],
     ];
-    let unary = [call(Rpc::Put.path(), "+proto\ntoken t"), data(END_STREAM)];
-    let canceled = [call(Rpc::Watch.path(), ""), data(0), cancel];
+    let unary = [
+        call(Rpc::Put.row().path, "+proto\ntoken t"),
+        data(END_STREAM),
+    ];
+    let canceled = [call(Rpc::Watch.row().path, ""), data(0), cancel];
     let gateway = [request(NONE, 0, "/v3/kv/put", ""), data(END_STREAM)];
     vec![
         ("unary", unary.concat()),

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use holdfast_api::grpc::from_wire;
 use holdfast_auth::{
     AuthChange, AuthState, Caller, Denied, KeyRange, Permission, PermissionKind, RequiredAccess,
-    UserId, Verb, policy,
+    UserId, Verb,
 };
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::Command;
@@ -308,7 +308,10 @@ impl Users {
         path: &str,
         request: &(impl RequiredAccess + ?Sized),
     ) -> Result<(), Denied> {
-        let policy = policy(path).expect("an RPC with a policy");
+        let policy = holdfast_proto::Rpc::from_path(path)
+            .expect("an RPC")
+            .row()
+            .policy;
         self.state.access(caller)?.permits(policy, request)
     }
 
