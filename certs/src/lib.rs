@@ -101,7 +101,7 @@ pub use member::{MemberClaim, MemberRefused};
 pub use member_key::{ChannelBinding, MemberKey, MemberPublicKey, MemberStatement};
 pub use named_user::{IdentityError, NameSource, NamedUser};
 pub use owned_cas::{OwnedCas, SharedCa};
-pub use peer_certificates::expiry_notice;
+pub use peer_certificates::{EXPIRY_NOTICE, expiry_notice};
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;

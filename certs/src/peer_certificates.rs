@@ -23,7 +23,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 /// Warnings about a certificate start this long before it expires, or in the last fifth of its
 /// lifetime if that is shorter. Automatic renewals happen earlier.
-const EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+pub const EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 const NOTICE_LIFETIME_DIVISOR: u32 = 5;
 /// Warnings about a revocation list start this long before it expires and all certificates are
 /// refused. Most lists are replaced every day or week.

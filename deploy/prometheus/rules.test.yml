@@ -720,6 +720,8 @@ tests:
         values: '0+10000000x210'
       - series: 'holdfast_default_tenant_quota_bytes{job="holdfast", instance="n1"}'
         values: '2000000000x210'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="quota_almost_used"}'
+        values: '0x190 1x19'
     alert_rule_test:
       - {alertname: HoldfastQuotaNearlyUsed, eval_time: 100m, exp_alerts: []}
       - alertname: HoldfastQuotaNearlyUsed
@@ -1203,6 +1205,8 @@ tests:
         values: 'NaN+0x90'
       - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n2"}'
         values: '85830+60x90'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="backup_not_verified"}'
+        values: '0x9 1x80'
       - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="backup_not_renewed"}'
         values: '1x90'
       - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="backup_lacks_import"}'
@@ -1249,6 +1253,8 @@ tests:
         values: '1x30'
       - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
         values: '7+60x30'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="backup_old"}'
+        values: '0x14 1x15'
       - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n2"}'
         values: 'NaN+0x30'
       - series: 'holdfast_backup_failures_total{job="holdfast", instance="n1"}'
@@ -1311,6 +1317,14 @@ tests:
       - series: >-
           holdfast_revocation_list_next_update_seconds{job="holdfast", instance="n1", of="members"}
         values: '40000x70'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="server_certificate_expires"}'
+        values: '1x70'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="peer_certificate_expires"}'
+        values: '1x70'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="revocation_list_expires"}'
+        values: '1x70'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="ca_expires", tenant="a"}'
+        values: '1x70'
     alert_rule_test:
       - alertname: HoldfastCertificateExpires
         eval_time: 1h
@@ -1348,7 +1362,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cause: ca, job: holdfast, tenant: a}
             exp_annotations:
-              summary: A client CA of tenant a expires in 30 days.
+              summary: A client CA of tenant a expires soon, or has expired.
               description: >-
                 Its clients cannot connect after the expiry. The tenant's administrator must renew,
                 replace or remove the CA.

@@ -8,6 +8,9 @@
 # address of the runbooks. One command replaces both: see "Adapt the rules" in
 # docs/operations/runbooks.md.
 #
+# The members judge their state, and export the result as holdfast_health_problems, which
+# "holdfastctl status" shows, too. The rules here have thresholds only for rates and trends.
+#
 # Some counters appear only with their first event, which increase() cannot see. Their rules also
 # accept a series that has fewer samples than etcd_server_has_leader, which is in every scrape.
 groups:
@@ -402,7 +405,8 @@ groups:
       - alert: HoldfastQuotaNearlyUsed
         expr: |
           100 * holdfast_default_tenant_size_bytes{job="holdfast"}
-            / (holdfast_default_tenant_quota_bytes{job="holdfast"} > 0) > 95
+            / holdfast_default_tenant_quota_bytes{job="holdfast"}
+          and on (job, instance) holdfast_health_problems{job="holdfast", kind="quota_almost_used"} > 0
         for: 10m
         labels: {severity: critical, cause: usage}
         annotations:
@@ -589,7 +593,10 @@ groups:
             The leader lacks --backup-url, or is not scraped. Give all members the same URL.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupincomplete
       - alert: HoldfastBackupIncomplete
-        expr: max by (job) (holdfast_backup_age_seconds{job="holdfast"}) / 60 > 15
+        expr: |
+          max by (job) (holdfast_backup_age_seconds{job="holdfast"}) / 60 > 0
+            and on (job) holdfast_health_problems{job="holdfast", kind="backup_old"} > 0
+          or max by (job) (holdfast_backup_age_seconds{job="holdfast"}) == +Inf
         # The age is infinite until a new leader has completed its first round.
         for: 2m
         labels: {severity: critical, cause: old}
@@ -641,7 +648,9 @@ groups:
             The log of the leader has the error.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfails
       - alert: HoldfastBackupFails
-        expr: max by (job) (holdfast_backup_verified_age_seconds{job="holdfast"}) / 3600 > 24
+        expr: |
+          max by (job) (holdfast_health_problems{job="holdfast", kind="backup_not_verified"}) > 0
+          or max by (job) (holdfast_backup_verified_age_seconds{job="holdfast"}) == +Inf
         for: 1h
         labels: {severity: warning, cause: not_verified}
         annotations:
@@ -663,7 +672,8 @@ groups:
     rules:
       - alert: HoldfastCertificateExpires
         expr: |
-          ((holdfast_certificate_not_after_seconds{job="holdfast"} > 0) - time()) / 3600 < 7 * 24
+          (holdfast_certificate_not_after_seconds{job="holdfast"} - time()) / 3600
+            and on (job, instance) holdfast_health_problems{job="holdfast", kind="server_certificate_expires"} > 0
         for: 1h
         labels: {severity: critical, cause: server}
         annotations:
@@ -676,7 +686,12 @@ groups:
             loads without a restart.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateexpires
       - alert: HoldfastCertificateExpires
-        expr: (holdfast_peer_certificate_not_after_seconds{job="holdfast"} - time()) / 3600 < 7 * 24
+        expr: |
+          ((
+            holdfast_peer_certificate_not_after_seconds{job="holdfast"} == on (job, instance) group_left
+              min by (job, instance) (holdfast_peer_certificate_not_after_seconds{job="holdfast"})
+          ) - time()) / 3600
+            and on (job, instance) holdfast_health_problems{job="holdfast", kind="peer_certificate_expires"} > 0
         for: 1h
         labels: {severity: critical, cause: peer}
         annotations:
@@ -702,7 +717,12 @@ groups:
             endpoint status --cluster -w json" names them.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateexpires
       - alert: HoldfastCertificateExpires
-        expr: (holdfast_revocation_list_next_update_seconds{job="holdfast"} - time()) / 3600 < 24
+        expr: |
+          ((
+            holdfast_revocation_list_next_update_seconds{job="holdfast"} == on (job, instance) group_left
+              min by (job, instance) (holdfast_revocation_list_next_update_seconds{job="holdfast"})
+          ) - time()) / 3600
+            and on (job, instance) holdfast_health_problems{job="holdfast", kind="revocation_list_expires"} > 0
         for: 30m
         labels: {severity: critical, cause: revocation_list}
         annotations:
@@ -723,16 +743,11 @@ groups:
           description: The tenant's administrator finds it with "holdfastctl cert list".
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcertificateexpires
       - alert: HoldfastTenantCertificateExpires
-        expr: |
-          (min by (job, tenant) (holdfast_client_ca_not_after_seconds{job="holdfast"}) - time())
-            / 86400 < 30
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="ca_expires"}) > 0
         for: 5m
         labels: {severity: warning, cause: ca}
         annotations:
-          summary: >-
-            A client CA of tenant {{ $labels.tenant }}
-            {{ if gt $value 0.0 }}expires in {{ $value | printf "%.0f" }} days{{ else }}has
-            expired{{ end }}.
+          summary: 'A client CA of tenant {{ or $labels.tenant "(other)" }} expires soon, or has expired.'
           description: >-
             Its clients cannot connect after the expiry. The tenant's administrator must renew,
             replace or remove the CA.

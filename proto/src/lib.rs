@@ -6,6 +6,7 @@
 
 mod codes;
 pub mod encoded;
+pub mod problem;
 mod server_exit;
 mod without_details;
 

@@ -7,6 +7,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod alerts;
 mod builds;
 mod clients;
 mod console_styles;

@@ -1,6 +1,10 @@
-//! Derives warnings from samples. Each warning has advice and a shell command.
+//! Turns a sample into warnings, each with advice and a shell command.
 //!
-//! People paste these commands into a shell. So they contain numbers from a server, but never its
+//! Members judge their own problems. This module adds only what no member can know: that one does
+//! not answer, that they disagree, and that the user's own certificate expires. For etcd, which
+//! reports no problems, it also checks the quota and the server's certificate.
+//!
+//! People paste the commands into a shell. So they contain numbers from a server, but never its
 //! text.
 
 use std::{
@@ -8,31 +12,21 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_certs::EXPIRY_NOTICE;
 use holdfast_proto::admin::{CertificateInUse, HealthProblem};
+use holdfast_proto::problem::{NEAR_LIMIT_PERCENT, ProblemKind, Urgency};
 
 use crate::status::{
+    advice::{BACKUP_URL_ADVICE, LOG_COMMAND, SEE_LOG, advice_for},
     escape, format,
     sampler::{History, Member, Sample},
 };
 
-/// The thresholds are those of the alert rules in `deploy/prometheus`, where there is one.
-const SLOW_SYNC_SECONDS: f64 = 0.5;
-const QUOTA_WARNING_SHARE: f64 = 0.8;
-const OLD_BACKUP_SECONDS: f64 = 900.0;
-const UNVERIFIED_BACKUP_SECONDS: f64 = 86_400.0;
-const EXPIRY_WARNING_SECONDS: f64 = 14.0 * 86_400.0;
 const FAR_BEHIND_ENTRIES: u64 = 5_000;
-/// The forecast warns if the quota will be used up within `FULL_SOON_SECONDS`. The growth must have
-/// been measured for at least `FORECAST_BASIS_SECONDS`.
-const FULL_SOON_SECONDS: f64 = 4.0 * 3_600.0;
-const FORECAST_BASIS_SECONDS: f64 = 300.0;
 /// The maximum number of tenants that one warning names.
 const MAX_NAMED_TENANTS: usize = 10;
 
-const BACKUP_URL_ADVICE: &str =
-    "Give all members the same --backup-url, or the value off to end the backup. Restart each:";
 const STATUS_COMMAND: &str = "holdfastctl endpoint status --cluster -w table";
-const LOG_COMMAND: &str = "journalctl -u holdfast -u etcd -n 100";
 
 /// A certificate in the user's own files, whose expiry is reported.
 #[derive(Debug, Clone)]
@@ -47,7 +41,7 @@ pub struct Certificate {
 
 /// A problem that an administrator should act on.
 pub struct Warning {
-    /// Requests fail now, or data is at risk.
+    /// Requests fail now or very soon, or data is at risk.
     pub is_critical: bool,
     /// What is wrong, as one sentence.
     pub title: String,
@@ -66,7 +60,7 @@ pub enum Severity {
     Healthy,
     /// The cluster works, but a member or a tenant needs attention.
     Warning,
-    /// Requests fail now, or data is at risk.
+    /// Requests fail now or very soon, or data is at risk.
     Critical,
 }
 
@@ -140,128 +134,7 @@ pub fn describe(problem: &HealthProblem) -> String {
     }
 }
 
-/// What to do about a kind of problem, and the command for that.
-#[expect(clippy::too_many_lines, reason = "one arm for each kind")]
-fn advice_for(kind: &str) -> (&'static str, &'static str) {
-    match kind {
-        "damaged" => (
-            "It is not repaired automatically. Compare the copies before you replace a member. See:",
-            LOG_COMMAND,
-        ),
-        "held" => (
-            "To serve the tenant again, restart these members without --quarantine-tenants. See:",
-            LOG_COMMAND,
-        ),
-        "quarantined" => (
-            "Remove no member. --auto-repair=false and --quarantine-tenants prevent the repair. See:",
-            LOG_COMMAND,
-        ),
-        "no_good_copy" => (
-            "Start all members. If that does not help, see:",
-            "holdfastctl tenant reset --help",
-        ),
-        "member_degraded" | "member_unavailable" => (
-            "It returns by itself when the cause is gone. Stop no other member. Its log has more:",
-            LOG_COMMAND,
-        ),
-        "disk_hangs" => (
-            "Writes may stop until it is repaired. On that machine, see:",
-            "journalctl -k -n 100",
-        ),
-        "corrupt" => (
-            "Writes are refused. Unless a member is damaged, the tenant's root can run:",
-            "holdfastctl alarm disarm",
-        ),
-        "no_space" | "near_quota" => (
-            "Puts are refused at the quota. Tell the owner, or raise it:",
-            "holdfastctl tenant update NAME --limit bytes=SIZE",
-        ),
-        "near_keys" => (
-            "New keys are refused at the limit. Delete keys, or have the platform raise it:",
-            "holdfastctl tenant update NAME --limit keys=NUMBER",
-        ),
-        "near_total_key_bytes" => (
-            "New keys are refused at the limit. Delete keys and compact, or have the platform raise it:",
-            "holdfastctl tenant update NAME --limit total-key-bytes=SIZE",
-        ),
-        "near_leases" => (
-            "New leases are refused at the limit. Revoke leases, or raise --max-leases or the tenant's limit:",
-            "holdfastctl tenant update NAME --limit leases=NUMBER",
-        ),
-        "disk_short" => (
-            "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
-            "holdfastctl tenant usage",
-        ),
-        "memory_short" | "memory_nearly_full" => (
-            "The largest tenants are refused first. Give the smallest member more memory, or delete and compact:",
-            "holdfastctl tenant usage",
-        ),
-        "root_key_unavailable" => (
-            "Do not restart it. Bring the key back, or rotate to a new one:",
-            "holdfastctl encryption status",
-        ),
-        "rewrap_fails" => (
-            "Retire no version of that key. This tries again, and shows the reason:",
-            "holdfastctl encryption rotate",
-        ),
-        "reload_fails" => (
-            "It keeps the old contents, so a removed CA or key still works. See on that member:",
-            LOG_COMMAND,
-        ),
-        "importing" | "backup_lacks_import" => (
-            "Writes are refused until it is finished. The tenant's root sees the progress:",
-            "holdfastctl migrate status --help",
-        ),
-        "rolling_back" => (
-            "Requests are refused until the cluster has completed it. Check again:",
-            "holdfastctl status",
-        ),
-        "awaiting_rollback" => (
-            "The tenant has no data, and is not served. Its root restores the backup:",
-            "holdfastctl restore tenant --help",
-        ),
-        "fenced_for_move" => (
-            "The tenant is not served. This shows what its move waits for:",
-            "holdfastctl tenant get NAME",
-        ),
-        "second_copy" => (
-            "This can outlast a deletion by a minute. If both clusters still list it, run on one:",
-            "holdfastctl tenant delete NAME --force",
-        ),
-        "lost_on_target" => (
-            "Delete the copy here if the tenant was deleted or has moved on. Otherwise open it:",
-            "holdfastctl tenant move NAME --abort --force",
-        ),
-        "fenced" => (
-            "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
-            "holdfastctl migrate unfence --help",
-        ),
-        "ca_expires" => (
-            "The tenant's root must renew or remove it:",
-            "holdfastctl tenant set-client-ca --help",
-        ),
-        "client_certificate_expires" => (
-            "Its client is refused when it expires. The tenant's root sees which one it is:",
-            "holdfastctl cert list",
-        ),
-        "settings_differ" => (
-            "This is normal during a rolling change. Otherwise correct them, and on that member run:",
-            "systemctl restart holdfast",
-        ),
-        "upgrade_not_finalized" => (
-            "New features stay off until it is. Finalize it, or go back to the old release. See:",
-            "holdfastctl upgrade status",
-        ),
-        "no_backup_url" => (BACKUP_URL_ADVICE, "systemctl restart holdfast"),
-        "no_backup_key" => (
-            "Snapshots cannot include them. Give all members the same --backup-key-file:",
-            "(umask 077; set -C; openssl rand -hex 32 > backup.key)",
-        ),
-        _ => ("The leader's log has the details:", LOG_COMMAND),
-    }
-}
-
-/// The problems in the members' reports. Those that another tenant can cause are not critical.
+/// The problems in the members' reports.
 fn report_warnings(sample: &Sample) -> Vec<Warning> {
     let mut all: Vec<Warning> = Vec::new();
     let reports = sample.members.iter().filter_map(Member::platform);
@@ -274,17 +147,14 @@ fn report_warnings(sample: &Sample) -> Vec<Warning> {
         if all.iter().any(|w| w.reported.as_ref() == Some(problem)) {
             continue;
         }
-        let (advice, command) = advice_for(&problem.kind);
+        let kind = problem.known_kind();
+        let (advice, command) = kind.map_or(SEE_LOG, advice_for);
         all.push(Warning {
-            // Critical are problems of the user's own tenant, dangers to any tenant's data, and a
-            // failing backup without an earlier one. A sick member or a quarantine is not, because
-            // other members serve. Neither is a limit that is near.
-            is_critical: (own.contains(&problem)
-                && !problem.kind.starts_with("member_")
-                && !problem.kind.starts_with("near_")
-                && !matches!(&*problem.kind, "held" | "quarantined"))
-                || matches!(&*problem.kind, "damaged" | "second_copy" | "no_good_copy")
-                || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
+            is_critical: match kind.map(ProblemKind::urgency) {
+                Some(Urgency::Critical) => true,
+                Some(Urgency::CriticalForTenant) => own.contains(&problem),
+                Some(Urgency::Warning) | None => false,
+            },
             reported: Some(problem.clone()),
             ..warning(describe(problem), advice, command)
         });
@@ -310,30 +180,17 @@ fn critical(title: impl Into<String>, advice: impl Into<String>, command: &str) 
 }
 
 /// All warnings, the critical ones first.
-pub fn warnings(
-    history: &History,
-    sample: &Sample,
-    own: &[Certificate],
-    is_auth_off: bool,
-) -> Vec<Warning> {
+pub fn warnings(sample: &Sample, own: &[Certificate], is_auth_off: bool) -> Vec<Warning> {
     let mut all = Vec::from_iter(foreign_endpoints(sample));
     all.extend(leadership(sample));
     for member in &sample.members {
-        all.extend(member_warnings(history, sample, member));
+        all.extend(member_warnings(sample, member));
     }
     all.extend(reported(sample));
     all.extend(report_warnings(sample));
     all.extend(backup_keys(sample));
     all.extend(stopped_backup(sample));
-    all.extend(unverified_backup(sample));
-    all.extend(quota(history, sample));
-    if let Some(age) = backup_age_seconds(sample).filter(|age| *age > OLD_BACKUP_SECONDS) {
-        all.push(critical(
-            format!("The last backup is {} old.", format::seconds(age)),
-            "The leader's log says why uploads fail. Until they work, take a snapshot:",
-            "holdfastctl snapshot save backup.db",
-        ));
-    }
+    all.extend(etcd_quota(sample));
     all.extend(expiring_file(sample, own));
     all.extend(overdue_client_certificates(sample));
     if is_auth_off {
@@ -351,7 +208,7 @@ pub fn warnings(
 /// Whether the leader has `--backup-url`, but knows no complete backup.
 pub fn is_backup_pending(sample: &Sample) -> bool {
     let mut problems = sample.of_leader().into_iter().flat_map(|it| &it.problems);
-    problems.any(|problem| problem.kind == "backup_unknown")
+    problems.any(|problem| problem.is_any_of(&[ProblemKind::BackupUnknown]))
 }
 
 /// Warns if the leader makes no backups, although a member's report shows that they are expected.
@@ -359,7 +216,11 @@ fn stopped_backup(sample: &Sample) -> Option<Warning> {
     let has_url = sample.of_leader()?.has_backup_url || backup_age_seconds(sample).is_some();
     let mut reports = sample.members.iter().filter_map(Member::platform);
     let is_expected = reports.any(|report| {
-        report.has_backup_url || report.problems.iter().any(|it| it.kind == "no_backup_url")
+        report.has_backup_url
+            || report
+                .problems
+                .iter()
+                .any(|it| it.is_any_of(&[ProblemKind::NoBackupUrl]))
     });
     (is_expected && !has_url && !is_backup_pending(sample)).then(|| {
         critical(
@@ -368,15 +229,6 @@ fn stopped_backup(sample: &Sample) -> Option<Warning> {
             "systemctl restart holdfast",
         )
     })
-}
-
-fn unverified_backup(sample: &Sample) -> Option<Warning> {
-    let age = backup_verified_age_seconds(sample).filter(|age| *age > UNVERIFIED_BACKUP_SECONDS)?;
-    Some(warning(
-        format!("The backup was last verified {} ago.", format::seconds(age)),
-        "It may not be restorable. Check it yourself:",
-        "holdfastctl backup verify --help",
-    ))
 }
 
 fn backup_keys(sample: &Sample) -> Option<Warning> {
@@ -419,16 +271,28 @@ fn foreign_endpoints(sample: &Sample) -> Option<Warning> {
 /// Warns if no member responds, or if the cluster lacks a leader or a quorum.
 pub(crate) fn leadership(sample: &Sample) -> Option<Warning> {
     if sample.statuses().next().is_none() {
+        if let Some(Err(problem)) = sample
+            .members
+            .iter()
+            .find(|it| it.refuses_user)
+            .map(|it| &it.status)
+        {
+            return Some(critical(
+                "The members refuse your user, so their health is unknown.",
+                format!("{} Check:", problem.0),
+                "holdfastctl whoami",
+            ));
+        }
         return Some(critical(
             "No member tells its status.",
-            "The members are down, cannot be reached, refuse your user, or have your tenant in quarantine. Check:",
+            "The members are down, cannot be reached, or have your tenant in quarantine. Check:",
             "holdfastctl endpoint health",
         ));
     }
     // A leader notices the loss of its quorum only after an election timeout.
     let voters = || sample.members.iter().filter(|member| !member.is_learner);
     let unresponsive =
-        voters().filter(|member| member.endpoint.is_some() && member.status.is_err());
+        voters().filter(|it| it.endpoint.is_some() && it.status.is_err() && !it.refuses_user);
     (sample.leader().is_none() || 2 * unresponsive.count() >= voters().count()).then(|| {
         critical(
             match sample.leader() {
@@ -442,10 +306,20 @@ pub(crate) fn leadership(sample: &Sample) -> Option<Warning> {
     })
 }
 
-fn member_warnings(history: &History, sample: &Sample, member: &Member) -> Vec<Warning> {
+fn member_warnings(sample: &Sample, member: &Member) -> Vec<Warning> {
     let name = &member.name;
     let status = match &member.status {
         Ok(status) => status,
+        // One warning covers all members.
+        Err(_) if member.refuses_user && sample.statuses().next().is_none() => return Vec::new(),
+        Err(problem) if member.refuses_user => {
+            let advice = format!("{} On its machine, see the log:", problem.0);
+            return vec![warning(
+                format!("Member {name} refuses your user."),
+                advice,
+                LOG_COMMAND,
+            )];
+        }
         Err(problem) => {
             return vec![warning(
                 format!("Member {name} does not answer."),
@@ -479,22 +353,6 @@ fn member_warnings(history: &History, sample: &Sample, member: &Member) -> Vec<W
             format!("Member {name} is {behind} entries behind."),
             "Its disk or its network is too slow, or it is catching up. See whether it gains:",
             STATUS_COMMAND,
-        ));
-    }
-    let sync = history.recent_sync_seconds(member.id);
-    if let Some(sync) = sync.filter(|sync| *sync > SLOW_SYNC_SECONDS) {
-        let sync = format::seconds(sync);
-        all.push(warning(
-            format!("Member {name} takes up to {sync} to sync its log."),
-            "Writes wait for this disk. On its machine, see what else uses it:",
-            "iostat -x 1 5",
-        ));
-    }
-    if member.metrics.as_ref().is_ok_and(|m| m.is_disk_low) {
-        all.push(critical(
-            format!("A disk of member {name} is nearly full."),
-            "Puts and new leases are refused. On its machine, find the disk and free space:",
-            "df -h",
         ));
     }
     all
@@ -550,27 +408,17 @@ pub fn seconds_until_full(history: &History) -> Option<f64> {
     Some((sample.quota_bytes()? - sample.size_bytes()?).max(0.0) / growth)
 }
 
-/// Warns if the quota is nearly used, or will be soon. The alarm NOSPACE has its own warning.
-fn quota(history: &History, sample: &Sample) -> Option<Warning> {
-    let share = sample.own_size_bytes()? / sample.own_quota_bytes()?;
-    let title = if alarms(sample).contains(&"NOSPACE") {
-        return None;
-    } else if share > QUOTA_WARNING_SHARE {
-        format!("The data takes {:.0} % of the quota.", share * 100.0)
-    } else {
-        history.growth().filter(|g| g.1 > FORECAST_BASIS_SECONDS)?;
-        let seconds_left =
-            seconds_until_full(history).filter(|seconds_left| *seconds_left < FULL_SOON_SECONDS)?;
-        format!(
-            "The quota will be used in about {}.",
-            format::seconds(seconds_left)
+/// Warns if the quota of an etcd is nearly used. The alarm NOSPACE has its own warning.
+fn etcd_quota(sample: &Sample) -> Option<Warning> {
+    let percent = 100.0 * sample.own_size_bytes()? / sample.own_quota_bytes()?;
+    let is_near = percent > NEAR_LIMIT_PERCENT as f64 && !alarms(sample).contains(&"NOSPACE");
+    (is_near && sample.members.iter().any(Member::is_etcd)).then(|| {
+        warning(
+            format!("The data takes {percent:.0} % of the quota."),
+            "Puts are refused when it is used. This discards all old revisions:",
+            &reclaim_command(sample),
         )
-    };
-    Some(warning(
-        title,
-        "Puts are refused when it is used. This discards all old revisions:",
-        &reclaim_command(sample),
-    ))
+    })
 }
 
 /// The age of the oldest backup. Only the leader knows it, because it uploads the backups.
@@ -593,13 +441,16 @@ fn own_expiry(own: &Certificate) -> Expiry {
     (own.name.clone(), format::unix(own.not_after))
 }
 
+fn server_expiry(member: &Member) -> Option<Expiry> {
+    let name = format!("the server certificate of {}", member.name);
+    member.certificate_end.map(|end| (name, format::unix(end)))
+}
+
 /// The members' certificates, and the CAs that they trust.
 fn member_expiries(sample: &Sample) -> impl Iterator<Item = Expiry> {
     sample.members.iter().flat_map(|member| {
-        let name = format!("the server certificate of {}", member.name);
-        let server_certificate = member.certificate_end.map(|end| (name, format::unix(end)));
         let report = member.platform().filter(|all| !all.certificate.is_empty());
-        server_certificate.into_iter().chain(report.map(|all| {
+        server_expiry(member).into_iter().chain(report.map(|all| {
             (
                 escape::message(&all.certificate),
                 all.certificate_expires_at_unix as f64,
@@ -647,14 +498,16 @@ pub fn first_certificate(sample: &Sample, own: &[Certificate]) -> Option<Expiry>
     )
 }
 
-/// Warns of the first certificate of the user or of a member that expires soon. Those of other
+/// Warns of the first certificate of the user or of an etcd that expires soon. Those of other
 /// clients have a separate warning, so that they cannot hide this one.
 fn expiring_file(sample: &Sample, own: &[Certificate]) -> Option<Warning> {
     let now = format::now();
     let own = own
         .iter()
         .filter(|own| format::unix(own.not_after) - now < own.notice.as_secs_f64());
-    let of_members = member_expiries(sample).filter(|(_, end)| end - now < EXPIRY_WARNING_SECONDS);
+    let etcds = sample.members.iter().filter(|member| member.is_etcd());
+    let of_members = (etcds.filter_map(server_expiry))
+        .filter(|(_, end)| end - now < EXPIRY_NOTICE.as_secs_f64());
     let (name, end) = earliest(own.map(own_expiry).chain(of_members))?;
     Some(warning(
         format!("A certificate is valid only until {}.", format::date(end)),

@@ -55,7 +55,6 @@ pub struct Metrics {
     /// The start of the process, in seconds since 1970.
     pub started_at: Option<f64>,
     pub(crate) quota_bytes: Option<f64>,
-    pub(crate) is_disk_low: bool,
     /// The requests that were denied since that start.
     pub denied: Option<f64>,
     /// The durations of the syncs of the Raft log.
@@ -82,7 +81,6 @@ impl Metrics {
             }
             "process_start_time_seconds" => self.started_at = Some(value),
             "etcd_server_quota_backend_bytes" => self.quota_bytes = Some(value),
-            "holdfast_disk_low" => self.is_disk_low = value > 0.0,
             "grpc_server_handled_total" => {
                 let is_denied = value > 0.0
                     && ["PermissionDenied", "Unauthenticated"]

@@ -7,6 +7,7 @@
 //! The members are not trusted: the work for a sample is bounded, and their texts pass through
 //! [`mod@escape`]. This module must not know the server, flags or HTML.
 
+mod advice;
 pub mod escape;
 pub mod format;
 pub mod health;

@@ -13,6 +13,12 @@ pub fn is_member_failure(status: &Status) -> bool {
     status.code() == Code::Unavailable || Outcome::of(status) == Outcome::Unknown
 }
 
+/// Whether a member has answered, but accepts neither the user's token nor the password.
+pub(super) fn is_user_refused(status: &Status) -> bool {
+    let kind = ErrorKind::of(status);
+    kind.needs_login() || matches!(kind, ErrorKind::WrongPassword | ErrorKind::PermissionDenied)
+}
+
 /// Why something cannot be shown or done, as sentences for the user.
 #[derive(Debug, Clone)]
 pub struct Problem(pub String);

@@ -10,7 +10,7 @@ use tonic::{Code, Response, Status};
 use crate::status::{
     escape, format,
     health::{self, Certificate, Severity, Warning},
-    sampler::{History, Member, Sample, Sampler, monitoring_client},
+    sampler::{Member, Sample, Sampler, monitoring_client},
 };
 
 /// The state of a cluster, as far as its user may see it.
@@ -49,7 +49,7 @@ impl ClusterStatus {
         // Without a leader or a quorum, the check would only wait for the timeout.
         let is_auth_off = health::leadership(&sample).is_none()
             && matches!(timeout(request_timeout, auth_check).await, Ok(Ok(true)));
-        let warnings = health::warnings(&History::default(), &sample, own, is_auth_off);
+        let warnings = health::warnings(&sample, own, is_auth_off);
         Self {
             severity: Severity::of(&warnings),
             summary: summary(&sample, own, &warnings),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{BoxError, ChannelOptions, Client, Link, Options};
-use futures::future::{OptionFuture, join_all};
+use futures::future::{OptionFuture, TryFutureExt, join_all};
 use holdfast_proto::{admin, etcdserverpb as pb};
 use tokio::{sync::watch, time::timeout};
 use tonic::{Code, Response, Status};
@@ -17,7 +17,7 @@ use tonic::{Code, Response, Status};
 use crate::status::{
     escape,
     metrics::{Histogram, Metrics},
-    problem::Problem,
+    problem::{Problem, is_user_refused},
     split::{self, EndpointIdentity},
 };
 
@@ -33,6 +33,8 @@ const MAX_SAMPLES: usize = 13;
 const MAX_MEMBERS: usize = 32;
 /// Maximum errors of a member's status, and rows of its busiest accounts.
 const MAX_ROWS: usize = 20;
+/// More than there are kinds of problems.
+const MAX_PROBLEMS: usize = 100;
 const TIMEOUT_MESSAGE: &str = "There is no answer in time.";
 
 /// Ten times the largest value of a default server.
@@ -64,6 +66,8 @@ pub struct Member {
     pub(crate) endpoint: Option<Link>,
     /// Its response to the RPC Status.
     pub status: Result<pb::StatusResponse, Problem>,
+    /// Whether it has answered, but not accepted the user.
+    pub(crate) refuses_user: bool,
     /// The series from its `/metrics`.
     pub metrics: Result<Metrics, Problem>,
     /// Empty for etcd, which has no such report.
@@ -141,6 +145,7 @@ impl Sample {
     /// The role of a member, or why it has none.
     pub fn state_of(&self, member: &Member) -> &'static str {
         match &member.status {
+            Err(_) if member.refuses_user => "refuses you",
             Err(_) => "no answer",
             Ok(_) if self.leader() == Some(member.id) => "leader",
             Ok(status) if status.leader == 0 => "no leader",
@@ -304,6 +309,8 @@ struct EndpointResponses {
     refusing_endpoint: Option<String>,
     /// The error of one endpoint that has failed.
     problem: Option<Problem>,
+    /// Whether an endpoint has refused the user.
+    is_user_refused: bool,
 }
 
 /// Takes samples, and keeps its connections from one sample to the next.
@@ -385,7 +392,10 @@ impl<'a> Sampler<'a> {
         if let Some(problem) = collected.problem.filter(|_| members.is_empty()) {
             let endpoint = self.endpoints.first();
             let name = endpoint.map(|e| e.target().to_string()).unwrap_or_default();
-            members.push(Member::without_response(0, name, problem));
+            members.push(Member {
+                refuses_user: collected.is_user_refused,
+                ..Member::without_response(0, name, problem)
+            });
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
         self.prefer_working_endpoint(&members);
@@ -430,6 +440,7 @@ impl<'a> Sampler<'a> {
                     if split::is_refusal(&status) {
                         collected.refusing_endpoint = Some(address);
                     }
+                    collected.is_user_refused |= is_user_refused(&status);
                     collected.problem = Some(status.into());
                 }
                 Err(_) => collected.problem = Some(TIMEOUT_MESSAGE.into()),
@@ -468,6 +479,10 @@ impl Member {
         self.health.as_ref().ok()?.platform.as_ref()
     }
 
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.health.as_ref().is_ok_and(|it| it.tenant.is_empty())
+    }
+
     fn without_response(id: u64, name: String, problem: Problem) -> Self {
         Self {
             id,
@@ -475,6 +490,7 @@ impl Member {
             is_learner: false,
             endpoint: None,
             status: Err(problem.clone()),
+            refuses_user: false,
             health: Err(problem.clone()),
             metrics: Err(problem),
             certificate_end: None,
@@ -505,6 +521,7 @@ async fn sample_member(
     let status = send(client, &endpoint, |link| async move {
         link.maintenance().status(pb::StatusRequest {}).await
     });
+    let status = status.inspect_err(|error| member.refuses_user = is_user_refused(error));
     member.status = with_timeout(limit, status).await;
     if let Ok(status) = &mut member.status {
         status.errors.truncate(MAX_ROWS);
@@ -547,7 +564,7 @@ async fn health(client: &Client, endpoint: &Link) -> Result<admin::HealthRespons
         answer => answer?,
     };
     if let Some(all) = &mut health.platform {
-        all.problems.truncate(MAX_ROWS);
+        all.problems.truncate(MAX_PROBLEMS);
     }
     Ok(health)
 }

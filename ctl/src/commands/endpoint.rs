@@ -6,6 +6,7 @@ use futures::future::join_all;
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthStatusRequest, HashKvRequest, RangeRequest, StatusRequest,
 };
+use holdfast_proto::problem::ProblemKind;
 use tonic::{Code, Response, Status};
 
 use super::{Context, members};
@@ -149,7 +150,13 @@ async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<
     failed.map_or(Ok(()), Err)?;
     super::status::check_other_tenants(
         context,
-        &["corrupt", "damaged", "held", "quarantined", "no_good_copy"],
+        &[
+            ProblemKind::Corrupt,
+            ProblemKind::Damaged,
+            ProblemKind::Held,
+            ProblemKind::Quarantined,
+            ProblemKind::NoGoodCopy,
+        ],
     )
     .await
 }

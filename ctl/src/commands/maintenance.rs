@@ -5,6 +5,7 @@ use std::time::Instant;
 use holdfast_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, alarm_request::AlarmAction,
 };
+use holdfast_proto::problem::ProblemKind;
 
 use super::{Context, endpoint::endpoints};
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
 
 pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
     context.show(CommandOutput::Alarms(&alarms(context).await?))?;
-    super::status::check_other_tenants(context, &["corrupt", "no_space"]).await
+    super::status::check_other_tenants(context, &[ProblemKind::Corrupt, ProblemKind::NoSpace]).await
 }
 
 /// Disarms the alarms one by one. The printed response has no header, as it combines several

@@ -4,6 +4,7 @@ use std::{error::Error, path::Path};
 
 use holdfast_certs::CertificateSummary;
 use holdfast_client::status::{Certificate, ClusterStatus, Severity};
+use holdfast_proto::problem::ProblemKind;
 use holdfast_proto::{admin::HealthRequest, etcdserverpb::StatusRequest};
 use tonic::{Code, Response, Status};
 
@@ -31,7 +32,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<(), Failure> {
 /// overlook problems of these `kinds` because of that.
 pub(super) async fn check_other_tenants(
     context: &Context<'_>,
-    kinds: &[&str],
+    kinds: &[ProblemKind],
 ) -> Result<(), Failure> {
     let health = match context.client.health(&HealthRequest {}).await {
         // etcd has no tenants.
@@ -40,7 +41,7 @@ pub(super) async fn check_other_tenants(
     };
     let problems = health.platform.into_iter().flat_map(|all| all.problems);
     let found: Vec<String> = problems
-        .filter(|problem| kinds.contains(&problem.kind.as_str()))
+        .filter(|problem| problem.is_any_of(kinds))
         .map(|problem| holdfast_client::status::describe(&problem))
         .collect();
     if found.is_empty() {

@@ -11,6 +11,7 @@ use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::{
     ServerExit,
     admin::{HealthProblem, PlatformHealth},
+    problem::ProblemKind as Kind,
     etcdserverpb as pb,
 };
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolumeClaim, Pod};
@@ -23,17 +24,16 @@ use tokio::time::timeout;
 /// Outlasts an election. A member that needs longer counts as unhealthy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-// Values of `HealthProblem::kind`.
-const UNHEALTHY_KINDS: &[&str] = &["member_degraded", "member_unavailable"];
-const DAMAGE_KINDS: &[&str] = &[
-    "damaged",
-    "held",
-    "quarantined",
-    "no_good_copy",
-    "awaiting_rollback",
+const UNHEALTHY_KINDS: &[Kind] = &[Kind::MemberDegraded, Kind::MemberUnavailable];
+const DAMAGE_KINDS: &[Kind] = &[
+    Kind::Damaged,
+    Kind::Held,
+    Kind::Quarantined,
+    Kind::NoGoodCopy,
+    Kind::AwaitingRollback,
 ];
-const BACKUP_FAILURE: &[&str] = &["backup_fails", "backup_unreadable", "backup_not_renewed"];
-const BACKUP_PENDING: &[&str] = &["backup_unknown"];
+const BACKUP_FAILURE: &[Kind] = &[Kind::BackupFails, Kind::BackupUnreadable, Kind::BackupNotRenewed];
+const BACKUP_PENDING: &[Kind] = &[Kind::BackupUnknown];
 
 /// A cluster's pods and claims.
 pub(super) struct Inventory {
@@ -293,12 +293,12 @@ const BACKUP_AGE_ERROR_SECONDS: i64 = 3;
 /// Copies what the steps need from a member's health report. A member without a report has no
 /// links and no complete data. So the operator does not rely on it when it stops another member.
 fn apply_report(slot: &mut MemberSlot, report: &PlatformHealth) {
-    let find = |kinds: &[&str]| -> Option<&HealthProblem> {
-        report.problems.iter().find(|it| kinds.contains(&&*it.kind))
+    let find = |kinds: &[Kind]| -> Option<&HealthProblem> {
+        report.problems.iter().find(|it| it.is_any_of(kinds))
     };
     slot.links = report.connected_peers.iter().copied().collect();
     slot.has_all_tenants = find(DAMAGE_KINDS).is_none();
-    slot.lacks_root_key = find(&["root_key_unavailable"]).is_some();
+    slot.lacks_root_key = find(&[Kind::RootKeyUnavailable]).is_some();
     slot.health_problem =
         find(UNHEALTHY_KINDS).map(|problem| format!("sick ({:.200})", problem.summary));
     slot.backup_problem =

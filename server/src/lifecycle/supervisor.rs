@@ -212,6 +212,8 @@ impl Supervisor<'_> {
         let cluster = &self.node.cluster;
         let current = tls::expiry_warnings(self.tls, cluster.tls.as_deref());
         self.metrics.certificates.set_expiring_count(current.len());
+        let urgent = tls::urgent_expiries(self.tls, cluster.tls.as_deref());
+        cluster.findings.lock().urgent_expiries = urgent;
         let mut reported = cluster.expiry_warnings.lock();
         for warning in current.iter().filter(|warning| !reported.contains(warning)) {
             tracing::warn!("{warning}");

@@ -183,8 +183,8 @@ pub(crate) struct OwnGauges {
     pub(crate) compacted: i64,
     /// `None` if the tenant has no CA.
     pub(crate) client_ca: Option<ClientCaExpiry>,
-    /// Whether a client certificate needs renewal.
-    pub(crate) client_certificates: ProblemGauges,
+    /// Whether a client certificate or a CA needs renewal.
+    pub(crate) problems: [ProblemGauges; 2],
 }
 
 /// Renders the page of one tenant: its own series, and the etcd series that describe its data.
@@ -227,7 +227,7 @@ pub(crate) fn render_own(own: &OwnGauges) -> String {
     quota_use.export(&r);
     export(&r, std::slice::from_ref(&own.tenant));
     export_expiries(&r, own.client_ca.as_slice());
-    problems::export(&r, std::slice::from_ref(&own.client_certificates));
+    problems::export(&r, &own.problems);
     r.text()
 }
 

@@ -7,10 +7,12 @@
 use crate::metrics::problems::ProblemGauges;
 use crate::moves::problems::tenants_with;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
+use holdfast_backup::continuous::BackupHealth;
 use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_peer::health::Verdict;
 use holdfast_proto::admin as pb;
+use holdfast_proto::problem::{ALMOST_USED_PERCENT, NEAR_LIMIT_PERCENT, ProblemKind as Kind};
 use holdfast_replica::moves::MoveProblem;
 use holdfast_runtime::metrics::Registry;
 use holdfast_state::{AlarmKind, CopyState, Serving, ServingState, Tenant, TenantLimit};
@@ -25,9 +27,9 @@ const UPGRADE_REMINDER_SECS: u64 = 7 * 86_400;
 /// of one data directory.
 pub(crate) static PROCESS_ID: LazyLock<u64> = LazyLock::new(rand::random);
 
-pub(crate) fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
+pub(crate) fn problem(kind: Kind, summary: &str, is_present: bool) -> pb::HealthProblem {
     pb::HealthProblem {
-        kind: kind.to_owned(),
+        kind: kind.name().to_owned(),
         summary: summary.to_owned(),
         count: is_present.into(),
         tenants: Vec::new(),
@@ -36,7 +38,7 @@ pub(crate) fn problem(kind: &str, summary: &str, is_present: bool) -> pb::Health
 
 /// A problem that affects the tenants `names`. Only the first are named. Each kind has its own
 /// list, so that tenants cannot push damage out of the report by raising alarms.
-fn tenant_problem(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::HealthProblem {
+fn tenant_problem(kind: Kind, summary: &str, mut names: Vec<Arc<str>>) -> pb::HealthProblem {
     names.sort_unstable();
     pb::HealthProblem {
         count: names.len() as u64,
@@ -73,7 +75,7 @@ fn damage(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
         "Data differs, and may be wrong on member {}",
         Vec::from_iter(names).join(", ")
     );
-    tenant_problem("damaged", &summary, tenants)
+    tenant_problem(Kind::Damaged, &summary, tenants)
 }
 
 /// The tenants that a setting holds on some members, those that some members have no usable copy
@@ -103,14 +105,18 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 3] {
         tenant_problem(kind, &summary, tenants)
     };
     [
-        problem("held", "A setting holds intact data back", CopyState::Held),
         problem(
-            "quarantined",
+            Kind::Held,
+            "A setting holds intact data back",
+            CopyState::Held,
+        ),
+        problem(
+            Kind::Quarantined,
             "Data waits for its repair",
             CopyState::Unusable,
         ),
         tenant_problem(
-            "no_good_copy",
+            Kind::NoGoodCopy,
             "No running member has a usable copy of the data",
             lost.iter().filter_map(|(id, _)| name_of(id)).collect(),
         ),
@@ -122,7 +128,7 @@ fn disk_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     let refused = candidates.iter().filter(|t| !node.store.has_room_for(t));
     let names = refused.map(|tenant| tenant.name()).collect();
     tenant_problem(
-        "disk_short",
+        Kind::DiskShort,
         "Disk space is short, so puts are refused",
         names,
     )
@@ -133,7 +139,7 @@ fn memory_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     let refused = candidates.iter().filter(|t| !node.has_memory_for(t));
     let names = refused.map(|tenant| tenant.name()).collect();
     tenant_problem(
-        "memory_short",
+        Kind::MemoryShort,
         "Memory is short, so puts are refused",
         names,
     )
@@ -142,7 +148,7 @@ fn memory_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
 fn memory_nearly_full(node: &Node) -> pb::HealthProblem {
     let used = node.memory_use();
     if !used.is_nearly_full() {
-        return problem("memory_nearly_full", "", false);
+        return problem(Kind::MemoryNearlyFull, "", false);
     }
     let members = node.state.tenants.members();
     let member = members.get(used.smallest_voter).map_or("", |it| &it.name);
@@ -161,12 +167,33 @@ fn memory_nearly_full(node: &Node) -> pb::HealthProblem {
     if !node.limits_memory() {
         summary += ", so puts may be refused after `upgrade finalize`";
     }
-    problem("memory_nearly_full", &summary, true)
+    problem(Kind::MemoryNearlyFull, &summary, true)
 }
 
-/// Whether over 90 % of a limit is used.
+fn exceeds(percent: u64, used: u64, limit: Option<u64>) -> bool {
+    limit.is_some_and(|limit| u128::from(used) * 100 > u128::from(limit) * u128::from(percent))
+}
+
 fn is_near(used: u64, limit: Option<u64>) -> bool {
-    limit.is_some_and(|limit| u128::from(used) * 10 > u128::from(limit) * 9)
+    exceeds(NEAR_LIMIT_PERCENT, used, limit)
+}
+
+/// The tenants that near their quotas, until they have the alarm. That is critical only for
+/// `reader`: a tenant must not wake the platform's administrators.
+pub(crate) fn quotas(candidates: &[Arc<Tenant>], reader: TenantId) -> [pb::HealthProblem; 2] {
+    let is_above = |percent, it: &Tenant| exceeds(percent, it.quota_used_bytes(), it.quota_bytes());
+    let (almost_used, near): (Vec<_>, Vec<_>) = candidates
+        .iter()
+        .filter(|it| is_above(NEAR_LIMIT_PERCENT, it) && !it.alarms.has(AlarmKind::NoSpace))
+        .partition(|it| it.id == reader && is_above(ALMOST_USED_PERCENT, it));
+    [
+        (Kind::NearQuota, NEAR_LIMIT_PERCENT, near),
+        (Kind::QuotaAlmostUsed, ALMOST_USED_PERCENT, almost_used),
+    ]
+    .map(|(kind, percent, tenants)| {
+        let summary = format!("Over {percent} % of the quota is used");
+        tenant_problem(kind, &summary, tenants.iter().map(|it| it.name()).collect())
+    })
 }
 
 /// The tenants that are near a limit which their applications fill over time, and which raises no
@@ -178,11 +205,11 @@ pub(crate) fn near_limits(node: &Node, candidates: &[Arc<Tenant>]) -> [pb::Healt
         tenant_problem(kind, &summary, found.map(|tenant| tenant.name()).collect())
     };
     [
-        near("near_keys", TenantLimit::Keys, &|tenant| {
+        near(Kind::NearKeys, TenantLimit::Keys, &|tenant| {
             is_near(tenant.keys() as u64, tenant.limit(TenantLimit::Keys))
         }),
         near(
-            "near_total_key_bytes",
+            Kind::NearTotalKeyBytes,
             TenantLimit::TotalKeyBytes,
             &|tenant| {
                 let limit = tenant.total_key_bytes_max(node.settings().total_key_bytes);
@@ -191,7 +218,7 @@ pub(crate) fn near_limits(node: &Node, candidates: &[Arc<Tenant>]) -> [pb::Healt
         ),
         // The tenant's own limit, or its share of `--max-leases`. A single user is refused at eight
         // ninths of that, so the warning must come earlier.
-        near("near_leases", TenantLimit::Leases, &|tenant| {
+        near(Kind::NearLeases, TenantLimit::Leases, &|tenant| {
             let limit = tenant.leases_max(node.config.max_leases as u64);
             is_near(tenant.leases.count() as u64, Some(limit - limit / 9))
         }),
@@ -216,20 +243,38 @@ fn overdue_certificates(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthPr
         .into_iter()
         .map(|(_, name)| name);
     tenant_problem(
-        "client_certificate_expires",
+        Kind::ClientCertificateExpires,
         "A client certificate in use needs renewal",
         names.collect(),
     )
 }
 
-/// The only problem that a tenant's own metrics show: certificates that need renewal.
-pub(crate) fn own_gauges(node: &Node, tenant: &Arc<Tenant>) -> ProblemGauges {
-    let problem = overdue_certificates(node, std::slice::from_ref(tenant));
-    ProblemGauges {
+fn expiring_cas(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
+    let registry = node.state.tenants.registry();
+    let soon = unix_now().saturating_add(NOTICE_SECS);
+    let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
+    let expiring = candidates
+        .iter()
+        .filter(|it| expiry(it).is_some_and(|at| at < soon));
+    let summary = format!(
+        "A client CA is valid for less than {} days",
+        NOTICE_SECS / 86_400
+    );
+    tenant_problem(
+        Kind::CaExpires,
+        &summary,
+        expiring.map(|it| it.name()).collect(),
+    )
+}
+
+/// The only problems that a tenant's own metrics show: certificates and CAs that need renewal.
+pub(crate) fn own_gauges(node: &Node, tenant: &Arc<Tenant>) -> [ProblemGauges; 2] {
+    let only = std::slice::from_ref(tenant);
+    [overdue_certificates(node, only), expiring_cas(node, only)].map(|problem| ProblemGauges {
         kind: problem.kind,
         tenants: problem.tenants,
         count: problem.count,
-    }
+    })
 }
 
 /// The states in which tenants refuse writes because their keys move.
@@ -240,27 +285,27 @@ fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 5] {
     };
     [
         tenant_problem(
-            "importing",
+            Kind::Importing,
             "An import is not finished",
             names_where(&Serving::has_unfinished_import),
         ),
         tenant_problem(
-            "rolling_back",
+            Kind::RollingBack,
             "A rollback is not finished",
             names_where(&|it| it.is(ServingState::RollingBack)),
         ),
         tenant_problem(
-            "awaiting_rollback",
+            Kind::AwaitingRollback,
             "A rollback must follow the reset",
             names_where(&|it| it.is(ServingState::AwaitingRollback)),
         ),
         tenant_problem(
-            "fenced",
+            Kind::Fenced,
             "A migration has set a fence",
             names_where(&|it| it.is(ServingState::FencedForMigration)),
         ),
         tenant_problem(
-            "fenced_for_move",
+            Kind::FencedForMove,
             "A move has set a fence",
             names_where(&|it| it.is(ServingState::FencedForMove)),
         ),
@@ -281,14 +326,15 @@ pub(crate) fn conditions(node: &Node, tenant: &Arc<Tenant>) -> Vec<pb::HealthPro
     all.filter(|problem| problem.count > 0).collect()
 }
 
-/// All kinds of problems, also those with a count of 0. The alarms and the quota of `default` are
-/// in etcd's status and metrics instead.
+/// All kinds of problems, also those with a count of 0. The alarms of `default` are in etcd's
+/// status and metrics instead.
 fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     let mut tenants = node.state.tenants.all();
     let lacks_key = tenants.len() > 1 && node.config.lacks_backup_key();
     let damaged = damage(node, &tenants);
     let registry = node.state.tenants.registry();
     tenants.retain(|t| registry.get(t.id).is_some_and(|r| !r.is_deleted()));
+    drop(registry);
     let names_where = |predicate: &dyn Fn(&Tenant) -> bool| -> Vec<Arc<str>> {
         tenants
             .iter()
@@ -296,38 +342,26 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             .map(|tenant| tenant.name())
             .collect()
     };
-    let soon = unix_now().saturating_add(NOTICE_SECS);
-    let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
-    let expiring = names_where(&|tenant| expiry(tenant).is_some_and(|at| at < soon));
-    drop(registry);
     let alarmed = |kind| names_where(&|tenant| tenant.alarms.has(kind));
-    let nearly_full = names_where(&|tenant| {
-        is_near(tenant.quota_used_bytes(), tenant.quota_bytes())
-            && !tenant.alarms.has(AlarmKind::NoSpace)
-    });
     let mut all = vec![
         damaged,
         tenant_problem(
-            "corrupt",
+            Kind::Corrupt,
             "The alarm CORRUPT is raised",
             alarmed(AlarmKind::Corrupt),
         ),
         tenant_problem(
-            "no_space",
+            Kind::NoSpace,
             "The alarm NOSPACE is raised",
             alarmed(AlarmKind::NoSpace),
         ),
-        tenant_problem("near_quota", "Over 90 % of the quota is used", nearly_full),
+        disk_low(node),
         disk_short(node, &tenants),
         memory_short(node, &tenants),
         memory_nearly_full(node),
-        tenant_problem(
-            "ca_expires",
-            "A client CA is valid for less than 30 days",
-            expiring,
-        ),
+        expiring_cas(node, &tenants),
         problem(
-            "no_backup_key",
+            Kind::NoBackupKey,
             "There are tenants, but no backup key",
             lacks_key,
         ),
@@ -338,17 +372,20 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
         unfinalized_upgrade(node),
         differing_settings(node),
         tenant_problem(
-            "second_copy",
+            Kind::SecondCopy,
             "Another cluster accepts writes, too,",
             tenants_with(node, MoveProblem::SecondCopy),
         ),
         tenant_problem(
-            "lost_on_target",
+            Kind::LostOnTarget,
             "The target of a move has lost its copy of the data",
             tenants_with(node, MoveProblem::LostOnTarget),
         ),
     ];
+    all.extend(quotas(&tenants, TenantId::DEFAULT));
     all.extend(near_limits(node, &tenants));
+    all.extend(urgent_expiries(node));
+    all.extend(backup_ages(node));
     all.extend(quarantines(node, None));
     all.extend(sickness(node));
     all.extend(transfers(&tenants));
@@ -367,15 +404,66 @@ pub(crate) fn sickness(node: &Node) -> [pb::HealthProblem; 3] {
     );
     [
         problem(
-            "member_degraded",
+            Kind::MemberDegraded,
             &summary,
             matches!(verdict, Verdict::Degraded(_)),
         ),
-        problem("member_unavailable", &summary, verdict.is_unavailable()),
+        problem(Kind::MemberUnavailable, &summary, verdict.is_unavailable()),
         problem(
-            "disk_hangs",
+            Kind::DiskHangs,
             &hang_summary,
             node.has_hung_disk() && !verdict.is_unavailable(),
+        ),
+    ]
+}
+
+pub(crate) fn disk_low(node: &Node) -> pb::HealthProblem {
+    let summary = format!("A disk of member {} is nearly full", node.config.name);
+    problem(Kind::DiskLow, &summary, node.store.disks.is_low())
+}
+
+/// This member's certificates and revocation lists that are about to expire. The earlier warnings
+/// are among the errors of etcd's status.
+fn urgent_expiries(node: &Node) -> [pb::HealthProblem; 3] {
+    let found = node.cluster.findings.lock().urgent_expiries.clone();
+    [
+        (Kind::ServerCertificateExpires, "The server certificate"),
+        (Kind::PeerCertificateExpires, "A peer certificate or CA"),
+        (Kind::RevocationListExpires, "A revocation list"),
+    ]
+    .map(|(kind, what)| {
+        let ends = found.iter().filter(|it| it.0 == kind).map(|it| it.1);
+        let until = ends.min().map(|end| holdfast_certs::utc(end).to_string());
+        let summary = format!(
+            "{what} of member {} is valid only until {}",
+            node.config.name,
+            until.as_deref().unwrap_or_default()
+        );
+        problem(kind, &summary, until.is_some())
+    })
+}
+
+/// Whether the leader's backup, or its verification, is too old.
+fn backup_ages(node: &Node) -> [pb::HealthProblem; 2] {
+    let (leads, findings) = (node.raft.status.leads(), node.cluster.findings.lock());
+    let (summary, is_old) = match findings.backup_age {
+        Some(age) => (
+            format!("The last backup is {} minutes old", age.as_secs() / 60),
+            age > BackupHealth::AGE_MAX,
+        ),
+        None => (
+            "No complete backup is known, and none can be made".to_owned(),
+            findings.backup_failure.is_some(),
+        ),
+    };
+    let verified_age = findings.backup_verified_age.unwrap_or_default();
+    let hours = verified_age.as_secs() / 3_600;
+    [
+        problem(Kind::BackupOld, &summary, leads && is_old),
+        problem(
+            Kind::BackupNotVerified,
+            &format!("The backup was last verified {hours} hours ago"),
+            leads && verified_age > BackupHealth::VERIFIED_AGE_MAX,
         ),
     ]
 }
@@ -387,7 +475,7 @@ fn root_key_problem(node: &Node) -> pb::HealthProblem {
         .as_ref()
         .is_some_and(|keys| keys.has_probe_failed());
     let summary = format!("The root key of member {} is unavailable", node.config.name);
-    problem("root_key_unavailable", &summary, fails)
+    problem(Kind::RootKeyUnavailable, &summary, fails)
 }
 
 fn rewrap_problem(node: &Node) -> pb::HealthProblem {
@@ -397,7 +485,7 @@ fn rewrap_problem(node: &Node) -> pb::HealthProblem {
         node.config.name
     );
     problem(
-        "rewrap_fails",
+        Kind::RewrapFails,
         &summary,
         keys.is_some_and(|keys| keys.has_rewrap_failed()),
     )
@@ -410,19 +498,19 @@ fn reload_problem(node: &Node) -> pb::HealthProblem {
         node.config.name,
         failures.join(", and ")
     );
-    problem("reload_fails", &summary, !failures.is_empty())
+    problem(Kind::ReloadFails, &summary, !failures.is_empty())
 }
 
 fn differing_settings(node: &Node) -> pb::HealthProblem {
     let settings = node.differing_settings();
     let summary = format!("The members' settings differ: {}", settings.join(", "));
-    problem("settings_differ", &summary, !settings.is_empty())
+    problem(Kind::SettingsDiffer, &summary, !settings.is_empty())
 }
 
 fn unfinalized_upgrade(node: &Node) -> pb::HealthProblem {
     let is_old = |started_at| unix_now().saturating_sub(started_at) > UPGRADE_REMINDER_SECS;
     problem(
-        "upgrade_not_finalized",
+        Kind::UpgradeNotFinalized,
         "An upgrade began over a week ago, and is not finalized",
         node.upgrade_started_at().is_some_and(is_old),
     )
@@ -437,17 +525,17 @@ fn leader_problems(node: &Node) -> [pb::HealthProblem; 5] {
     };
     [
         failed(
-            "not_verified",
+            Kind::NotVerified,
             "The last verification was incomplete",
             findings.verification_failure.as_deref(),
         ),
         failed(
-            "backup_fails",
+            Kind::BackupFails,
             "The continuous backup has failed",
             findings.backup_failure.as_deref(),
         ),
         problem(
-            "backup_unknown",
+            Kind::BackupUnknown,
             "The leader knows no complete backup yet",
             // Without a timeline, a follower knows that no leader has begun a backup.
             (leads || !node.state.tenants.has_timeline())
@@ -455,12 +543,12 @@ fn leader_problems(node: &Node) -> [pb::HealthProblem; 5] {
                 && findings.backup_age.is_none(),
         ),
         failed(
-            "backup_unreadable",
+            Kind::BackupUnreadable,
             "The verification of the backup has failed",
             findings.backup_verification_failure.as_deref(),
         ),
         problem(
-            "backup_not_renewed",
+            Kind::BackupNotRenewed,
             "A full backup is older than twice --backup-full-interval",
             leads && findings.is_backup_renewal_overdue,
         ),
@@ -477,9 +565,9 @@ fn backup_gaps(node: &Node, tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 2] {
         .iter()
         .filter(|tenant| node.config.backup.is_some() && tenant.serving.has_unfinished_import());
     [
-        problem("no_backup_url", &summary, node.lacks_backup_url()),
+        problem(Kind::NoBackupUrl, &summary, node.lacks_backup_url()),
         tenant_problem(
-            "backup_lacks_import",
+            Kind::BackupLacksImport,
             "The backup lacks the keys of an unfinished import",
             importing.map(|tenant| tenant.name()).collect(),
         ),

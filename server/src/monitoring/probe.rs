@@ -71,7 +71,7 @@ impl TenantProbe {
             revision: self.tenant.revision(),
             compacted: self.tenant.compacted(),
             client_ca: client_ca_expiry::of_tenant(node, self.tenant.id),
-            client_certificates: super::health_report::own_gauges(node, &self.tenant),
+            problems: super::health_report::own_gauges(node, &self.tenant),
         })
     }
 

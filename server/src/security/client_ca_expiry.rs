@@ -7,8 +7,7 @@ use holdfast_node::Node;
 use holdfast_storage::TenantId;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How long before a CA's expiry the warnings begin: 30 days, as in the alert
-/// `HoldfastTenantCertificateExpires`.
+/// How long before a CA's expiry the warnings begin.
 pub(crate) const NOTICE_SECS: u64 = 30 * 86_400;
 /// Maximum tenants that are named in the metrics, and in the log each hour.
 pub(crate) const NAMED_MAX: usize = 100;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use holdfast_proto::admin::{AccountUsage, TopResponse};
+use holdfast_proto::problem::ProblemKind;
 use maud::{Markup, html};
 
 use super::FIRST_PAGE_WAIT;
@@ -33,7 +34,7 @@ pub(super) async fn show(context: Context) -> Response {
         }
         div #live data-refresh="overview" data-proof=(app.session.proof()) {
             @if let Some(sample) = history.latest() {
-                @let warnings = health::warnings(&history, sample, &app.certificates, is_auth_off);
+                @let warnings = health::warnings(sample, &app.certificates, is_auth_off);
                 (verdict(sample, &warnings))
                 div.columns.three {
                     (writes(&history)) (latency(&history, sample)) (quota(&history, sample))
@@ -206,7 +207,7 @@ fn member(history: &History, sample: &Sample, member: &Member) -> Markup {
         tr {
             th scope="row" { (member.name) " " code.muted { (format!("{:x}", member.id)) } }
             @match &member.status {
-                Err(_) => td colspan="6" { span.tag.bad { "no answer" } },
+                Err(_) => td colspan="6" { span.tag.bad { (sample.state_of(member)) } },
                 Ok(status) => {
                     @let state = sample.state_of(member);
                     td { span.tag.good[state == "leader"].bad[status.leader == 0] { (state) } }
@@ -258,9 +259,12 @@ fn certificate(sample: &Sample, own: &[Certificate]) -> Markup {
 
 fn alarms(sample: &Sample) -> Markup {
     let mut raised = health::alarms(sample);
-    for (kind, name) in [("no_space", "NOSPACE"), ("corrupt", "CORRUPT")] {
+    for (kind, name) in [
+        (ProblemKind::NoSpace, "NOSPACE"),
+        (ProblemKind::Corrupt, "CORRUPT"),
+    ] {
         let mut problems = sample.platform().into_iter().flat_map(|all| &all.problems);
-        if problems.any(|problem| problem.kind == kind) && !raised.contains(&name) {
+        if problems.any(|problem| problem.is_any_of(&[kind])) && !raised.contains(&name) {
             raised.push(name);
         }
     }

@@ -25,6 +25,7 @@ pub mod state;
 mod upgrade;
 pub mod usage;
 mod verification;
+mod verification_schedule;
 
 pub use audit_search::AuditSearch;
 pub use auto_promote::promote_ready_learners;

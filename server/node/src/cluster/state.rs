@@ -176,6 +176,8 @@ pub struct HealthFindings {
     pub backup_verification_failure: Option<String>,
     /// Whether the newest backup needs objects that are older than the documented bound.
     pub is_backup_renewal_overdue: bool,
+    /// This member's TLS files that are about to expire, each with its end.
+    pub urgent_expiries: Vec<(holdfast_proto::problem::ProblemKind, std::time::SystemTime)>,
     /// The problems that moves have left behind, each with the time of its last confirmation.
     pub moves: BTreeMap<TenantId, (holdfast_replica::moves::MoveProblem, Instant)>,
     /// The number of verification steps that this member was asked for. Shows whether the leader

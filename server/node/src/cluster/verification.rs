@@ -6,6 +6,7 @@
 //! of its store, so all members hash the state at the same log index.
 
 use super::corruption::CONNECT_TIMEOUT;
+use super::verification_schedule::{Outcome, Schedule};
 use crate::Node;
 use holdfast_config::Feature;
 use holdfast_peer::VerifiedTenants;
@@ -29,8 +30,6 @@ const SPARE_STEPS: u64 = 1_000;
 /// read.
 const BATCH_TENANTS: usize = 256;
 const BATCH_BYTES: u64 = 64 << 20;
-/// The longest wait before a new leader's first verification, and before the retry of a failed one.
-const RETRY_DELAY: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tenants with consecutive ids, which one log entry covers.
@@ -273,25 +272,32 @@ async fn verify_when_due(node: &Node) {
     let Some(interval) = node.verification_interval() else {
         return;
     };
-    let (mut last_run_at, mut wait) = (Instant::now(), interval.min(RETRY_DELAY));
+    let are_all_connected =
+        || node.cluster.net.connected().len() + 1 >= node.state.tenants.members().iter().count();
+    let mut schedule = Schedule::new(interval, Instant::now());
     loop {
         tokio::time::sleep(interval.min(POLL_INTERVAL)).await;
         if !node.raft.status.leads() {
             // Only the leader knows of differing hashes, so an earlier result may be outdated.
-            node.cluster.findings.lock().verified_at = None;
-            wait = interval.min(RETRY_DELAY);
+            let mut findings = node.cluster.findings.lock();
+            (findings.verified_at, findings.verification_failure) = (None, None);
+            schedule.follow();
             continue;
         }
-        // A failed verification is repeated early, once all members are connected.
-        let may_retry = last_run_at.elapsed() >= RETRY_DELAY
-            && node.cluster.findings.lock().verification_failure.is_some()
-            && node.cluster.net.connected().len() + 1
-                >= node.state.tenants.members().iter().count();
-        if last_run_at.elapsed() < wait && !may_retry {
+        let was_complete = are_all_connected();
+        if schedule.has_member_returned(was_complete) {
+            node.cluster.findings.lock().verification_failure = None;
+        } else if !schedule.is_due(Instant::now(), was_complete) {
             continue;
         }
         let failure = node.verify(node.state.tenants.all()).await.err();
-        (last_run_at, wait) = (Instant::now(), interval);
+        let outcome = match failure {
+            None => Outcome::Verified,
+            Some(_) if was_complete && are_all_connected() => Outcome::Failed,
+            Some(_) => Outcome::MemberMissing,
+        };
+        let last_run_at = Instant::now();
+        schedule.record(outcome, last_run_at);
         let mut findings = node.cluster.findings.lock();
         if let Some(reason) = &failure {
             tracing::warn!(reason, "cannot verify the data of all members");

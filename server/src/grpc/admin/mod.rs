@@ -14,17 +14,16 @@ use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
 use crate::security::profile_upgrade;
 use holdfast_auth::{Duty, Policy};
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::{TokensError, unix_now};
 use holdfast_node::Node;
 use holdfast_node::raft::errors::propose_error_status;
 use holdfast_node::raft::worker::Worker;
-use holdfast_proto::{Rpc, admin as pb};
+use holdfast_proto::admin as pb;
 use holdfast_state::{Command, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// Maximum overlap of token keys: one year, in seconds.
 const OVERLAP_MAX_SECS: i64 = 31_536_000;
@@ -55,7 +54,11 @@ impl<'a> AdminService<'a> {
         }
     }
 
-    pub(crate) async fn rotate_token_key(&self, call: &Call<'_>, wire: pb::RotateTokenKeyRequest) -> Result<pb::RotateTokenKeyResponse, Status> {
+    pub(crate) async fn rotate_token_key(
+        &self,
+        call: &Call<'_>,
+        wire: pb::RotateTokenKeyRequest,
+    ) -> Result<pb::RotateTokenKeyResponse, Status> {
         call.authorize(PolicyOnly).await?;
         let tokens = &self.node.security.tokens;
         let overlap = match wire.overlap_seconds {
@@ -75,7 +78,11 @@ impl<'a> AdminService<'a> {
         })
     }
 
-    pub(crate) async fn list_token_keys(&self, call: &Call<'_>, _: pb::ListTokenKeysRequest) -> Result<pb::ListTokenKeysResponse, Status> {
+    pub(crate) async fn list_token_keys(
+        &self,
+        call: &Call<'_>,
+        _: pb::ListTokenKeysRequest,
+    ) -> Result<pb::ListTokenKeysResponse, Status> {
         self.connection.linearizable().await?;
         call.authorize(PolicyOnly).await?;
         let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
@@ -93,7 +100,11 @@ impl<'a> AdminService<'a> {
         })
     }
 
-    pub(crate) async fn health_report(&self, call: &Call<'_>, _: pb::HealthRequest) -> Result<pb::HealthResponse, Status> {
+    pub(crate) async fn health_report(
+        &self,
+        call: &Call<'_>,
+        _: pb::HealthRequest,
+    ) -> Result<pb::HealthResponse, Status> {
         let authorized = call.authorize(PolicyOnly).await?;
         let auth = self.tenant.auth().clone();
         // The report depends on the caller's roles. Monitors of the platform also get the
@@ -101,11 +112,7 @@ impl<'a> AdminService<'a> {
         // the warnings about issuers.
         let may_monitor_platform = self.tenant.id == TenantId::DEFAULT
             && auth
-                .authorize(
-                    authorized.caller(),
-                    Policy::PlatformMonitor,
-                    PolicyOnly,
-                )
+                .authorize(authorized.caller(), Policy::PlatformMonitor, PolicyOnly)
                 .is_ok();
         let may_monitor_tenant = auth
             .authorize(
@@ -116,17 +123,18 @@ impl<'a> AdminService<'a> {
             .is_ok();
         let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
         let mut problems = health_report::conditions(&node, &self.connection.tenant);
-        problems.extend(
-            health_report::sickness(&node)
-                .into_iter()
-                .filter(|it| it.count > 0),
-        );
+        problems.extend(health_report::sickness(&node));
         // The platform's report has these for all tenants.
-        if may_monitor_tenant && !may_monitor_platform {
+        if !may_monitor_platform {
             let own = std::slice::from_ref(&self.connection.tenant);
-            let near = health_report::near_limits(&node, own).into_iter();
-            problems.extend(near.filter(|it| it.count > 0));
+            // etcd's status shows the quota and the disk's state to every user, too.
+            problems.extend(health_report::quotas(own, self.tenant.id));
+            problems.push(health_report::disk_low(&node));
+            if may_monitor_tenant {
+                problems.extend(health_report::near_limits(&node, own));
+            }
         }
+        problems.retain(|it| it.count > 0);
         Ok(pb::HealthResponse {
             member_id: node.identity.member,
             process_id: *health_report::PROCESS_ID,
@@ -142,15 +150,18 @@ impl<'a> AdminService<'a> {
             },
             platform: match may_monitor_platform {
                 true => Some(
-                    off_runtime(move || health_report::report(&node, &metrics.registry))
-                        .await?,
+                    off_runtime(move || health_report::report(&node, &metrics.registry)).await?,
                 ),
                 false => None,
             },
         })
     }
 
-    pub(crate) async fn upgrade_profile(&self, call: &Call<'_>, wire: pb::UpgradeProfileRequest) -> Result<pb::UpgradeProfileResponse, Status> {
+    pub(crate) async fn upgrade_profile(
+        &self,
+        call: &Call<'_>,
+        wire: pb::UpgradeProfileRequest,
+    ) -> Result<pb::UpgradeProfileResponse, Status> {
         self.connection.linearizable().await?;
         let command = call.authorize(Command::EnableLeaseOwnership).await?;
         // The command would stop each member until all of its tenants are repaired.

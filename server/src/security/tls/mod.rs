@@ -8,6 +8,7 @@ use holdfast_certs::{
     TlsVersion, utc,
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
+use holdfast_proto::problem::ProblemKind;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -306,6 +307,44 @@ pub(crate) fn expiry_warnings(
         warnings.extend(members.listener().expiry_warnings(now));
     }
     warnings
+}
+
+/// The certificates and revocation lists whose end is critical. For a certificate, that is the
+/// second half of the period in which [`expiry_warnings`] names it: at most 7 days.
+pub(crate) fn urgent_expiries(
+    clients: Option<&ListenerTls>,
+    members: Option<&PeerTls>,
+) -> Vec<(ProblemKind, SystemTime)> {
+    let clients = clients.map(|it| it.tls.report());
+    let members = members.map(|it| it.listener().report());
+    let mut all = Vec::new();
+    let mut check = |kind, end: Option<SystemTime>, period| {
+        all.extend(
+            end.filter(|end| SystemTime::now() + period > *end)
+                .map(|end| (kind, end)),
+        );
+    };
+    if let Some(report) = &clients {
+        check(
+            ProblemKind::ServerCertificateExpires,
+            Some(report.not_after),
+            report.notice / 2,
+        );
+    }
+    if let Some(report) = &members {
+        let kind = ProblemKind::PeerCertificateExpires;
+        check(kind, Some(report.not_after), report.notice / 2);
+        check(kind, report.outgoing_not_after, report.notice / 2);
+        check(kind, report.ca_not_after, holdfast_certs::EXPIRY_NOTICE / 2);
+    }
+    for report in clients.iter().chain(&members) {
+        check(
+            ProblemKind::RevocationListExpires,
+            report.crl_next_update,
+            CRL_WARNING_PERIOD,
+        );
+    }
+    all
 }
 
 /// Updates the metrics with the expiry of the current certificate for clients.

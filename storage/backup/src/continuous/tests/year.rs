@@ -2,6 +2,7 @@
 
 use super::world::{State, World};
 use super::{ACME, UID, disks};
+use crate::continuous::BackupHealth;
 use crate::continuous::metrics::BackupMetrics;
 use crate::continuous::{ArchiveError, Recovery, Retention, Target};
 use futures::TryStreamExt;
@@ -43,12 +44,6 @@ fn word_in_rule(cause: &str, prefix: &str) -> &'static str {
         .split_whitespace()
         .next()
         .unwrap()
-}
-
-/// For a rule of the form `age / unit > threshold`.
-fn threshold_seconds(cause: &str) -> f64 {
-    let number = |prefix| word_in_rule(cause, prefix).parse::<f64>().unwrap();
-    number(" / ") * number(" > ")
 }
 
 /// How long the condition of an alert must hold.
@@ -212,10 +207,10 @@ impl Year {
             .map(|values| values[0]);
         let conditions = [
             ("stopped", age.is_nan()),
-            ("old", age > threshold_seconds("old")),
+            ("old", age > BackupHealth::AGE_MAX.as_secs_f64()),
             (
                 "not_verified",
-                verified_age > threshold_seconds("not_verified"),
+                verified_age > BackupHealth::VERIFIED_AGE_MAX.as_secs_f64(),
             ),
             (
                 "not_renewed",

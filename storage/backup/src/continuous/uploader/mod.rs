@@ -98,6 +98,13 @@ pub struct BackupHealth {
     pub is_renewal_overdue: bool,
 }
 
+impl BackupHealth {
+    /// Uploads take seconds. A backup with a greater [`Self::age`] has failed many times.
+    pub const AGE_MAX: Duration = Duration::from_mins(15);
+    /// A greater [`Self::verified_age`] is a problem.
+    pub const VERIFIED_AGE_MAX: Duration = Duration::from_hours(24);
+}
+
 /// The results of verifications.
 struct VerificationStatus {
     /// The oldest of the tenants' last successes, in milliseconds since the epoch.
