@@ -70,12 +70,27 @@ fn compare<'a>(
     let pairs = old.clone().zip(new.clone());
     let equal = pairs.take_while(|(a, b)| a == b).count();
     let skipped = equal.saturating_sub(CONTEXT_LINES);
-    let (mut old_rest, mut new_rest) = (old.skip(skipped), new.skip(skipped));
-    let old: Vec<_> = old_rest.by_ref().take(MAX_COMPARED_LINES).collect();
-    let new: Vec<_> = new_rest.by_ref().take(MAX_COMPARED_LINES).collect();
-    let mut is_truncated = !old_rest.eq(new_rest);
+    let (old, new) = (old.skip(skipped), new.skip(skipped));
+    // Otherwise many inserted lines would push the equal end out of the compared part.
+    let (old_count, new_count) = (old.clone().count(), new.clone().count());
+    let common = old_count.min(new_count).saturating_sub(equal - skipped);
+    let ends = (old.clone().skip(old_count - common)).zip(new.clone().skip(new_count - common));
+    let equal_end = ends.fold(0_usize, |count, (a, b)| if a == b { count + 1 } else { 0 });
+    // The context would lie beyond the cut on one side only.
+    let is_cut = old_count.max(new_count) + CONTEXT_LINES > MAX_COMPARED_LINES + equal_end;
+    let omitted = equal_end.saturating_sub(if is_cut { 0 } else { CONTEXT_LINES });
+    let (old_count, new_count) = (old_count - omitted, new_count - omitted);
+    let old = Vec::from_iter(old.take(old_count.min(MAX_COMPARED_LINES)));
+    let new = Vec::from_iter(new.take(new_count.min(MAX_COMPARED_LINES)));
+    let mut is_truncated = old_count.max(new_count) > MAX_COMPARED_LINES;
+    let mut operations = operations(&old, &new);
+    // The lines after the last equal ones may differ only because of the cut.
+    let is_equal = |it: &DiffOp| matches!(it, DiffOp::Equal { .. });
+    if is_truncated && let Some(last @ 1..) = operations.iter().rposition(is_equal) {
+        operations.truncate(last + 1);
+    }
     let mut shown = Vec::new();
-    for group in group_diff_ops(operations(&old, &new), CONTEXT_LINES) {
+    for group in group_diff_ops(operations, CONTEXT_LINES) {
         if !shown.is_empty() {
             shown.push(html! { span.gap { "  ⋯\n" } });
         }
@@ -101,5 +116,31 @@ fn compare<'a>(
         @if is_truncated {
             (note("Only the first differences are shown. Download both values to compare them."))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cut_of_a_long_value_is_not_shown_as_a_change() {
+        let old = String::from_iter((0..5_000).map(|number| format!("line {number}\n")));
+        let changes = |new: &str| {
+            let page = show(old.as_bytes(), new.as_bytes()).into_string();
+            let is_partial = page.contains("Only the first differences");
+            (
+                page.matches("<ins>").count(),
+                page.matches("<del>").count(),
+                is_partial,
+            )
+        };
+        assert_eq!(changes(&format!("new\n{old}")), (1, 0, false));
+        assert_eq!(changes(&old.replace("line 7\n", "")), (0, 1, false));
+        assert_eq!(changes(&format!("new\n{old}last")), (1, 0, true));
+        assert_eq!(
+            changes(&("new\n".repeat(3_000) + &old)),
+            (MAX_SHOWN_LINES, 0, true)
+        );
     }
 }

@@ -13,6 +13,7 @@
 //! This module must not know the server, flags, or passwords. Its caller logs in.
 
 mod audit;
+mod changes;
 mod cluster;
 mod diff;
 mod html;

@@ -12,6 +12,7 @@ mod picture;
 mod size;
 mod tenants;
 mod tour;
+mod truth;
 
 use browser::Browser;
 use bytes::Bytes;

@@ -3,6 +3,8 @@
 "use strict";
 
 const REFRESH_INTERVAL_MS = 2000;
+const ACTIVITY_INTERVAL_MS = 15000;
+const DOUBLE_CLICK_MS = 1000;
 const MAX_WATCH_ROWS = 200;
 
 const byId = (id) => document.getElementById(id);
@@ -68,6 +70,17 @@ async function refresh(live) {
   }
 }
 
+// A search of the audit log is expensive, so it is repeated less often.
+async function refreshActivity(url, isFirst) {
+  if (isFirst || (byId("refresh").checked && !document.hidden)) {
+    const fresh = await loadPart(url, byId("activity"));
+    if (fresh) {
+      update(byId("activity"), fresh);
+    }
+  }
+  setTimeout(refreshActivity, ACTIVITY_INTERVAL_MS, url, false);
+}
+
 function watchRow({ revision, change, key, link, value }) {
   const name = element(link ? "a" : "span", "key", key);
   if (link) {
@@ -88,6 +101,18 @@ function watch(section) {
   const state = byId("watch-state");
   const source = new EventSource(section.dataset.source);
   let total = 0;
+  // The newest changes that are not shown yet, oldest first.
+  let waiting = [];
+  const show = () => {
+    if (!byId("watch-pause").checked) {
+      rows.prepend(...waiting.map(watchRow).reverse());
+      waiting = [];
+    }
+    [...rows.children].slice(MAX_WATCH_ROWS).forEach((row) => row.remove());
+    byId("watch-count").textContent =
+      `Changes: ${total.toLocaleString("en")}. Shown: ${rows.children.length}.`;
+  };
+  byId("watch-pause").addEventListener("change", show);
   // A new connection would hide that changes were missed, so the user reloads.
   const end = (reason) => {
     source.close();
@@ -102,14 +127,11 @@ function watch(section) {
       end(message.end);
     } else if (message.state) {
       state.textContent = message.state;
+      state.className = message.is_interrupted ? "problem" : "";
     } else if (message.count > 0) {
       total += message.count;
-      if (!byId("watch-pause").checked) {
-        rows.prepend(...message.rows.map(watchRow).reverse());
-      }
-      [...rows.children].slice(MAX_WATCH_ROWS).forEach((row) => row.remove());
-      byId("watch-count").textContent =
-        `Changes: ${total.toLocaleString("en")}. Shown: ${rows.children.length}.`;
+      waiting = [...waiting, ...message.rows].slice(-MAX_WATCH_ROWS);
+      show();
     }
   };
   addEventListener("pagehide", () => end("The watch has ended. Reload the page."));
@@ -126,11 +148,20 @@ addEventListener("keydown", (event) => {
   }
 });
 
-for (const part of document.querySelectorAll("[data-load]")) {
-  loadPart(part.dataset.load, part).then((loaded) => loaded && part.replaceWith(loaded));
-}
+// The second submission of a double click would fail, and hide that the first has succeeded.
+let submitted = {};
+addEventListener("submit", (event) => {
+  const { target: form, timeStamp } = event;
+  if (form.method === "post" && form === submitted.form && timeStamp < submitted.until) {
+    event.preventDefault();
+  } else {
+    submitted = { form, until: timeStamp + DOUBLE_CLICK_MS };
+  }
+});
+
 if (byId("live")) {
   setTimeout(refresh, REFRESH_INTERVAL_MS / 2, byId("live"));
+  refreshActivity(byId("activity").dataset.load, true);
 }
 if (byId("watch")) {
   watch(byId("watch"));

@@ -497,6 +497,10 @@ async fn apply(context: &Context) -> Result<String, Problem> {
         context.name("name"),
         context.name("role"),
     );
+    // The server's error for this is also the one for a missing login.
+    if name.is_empty() {
+        return Err("Enter the name of the user.".into());
+    }
     let done = match context.text("change") {
         "add" => {
             let password = context.text("password").to_owned();

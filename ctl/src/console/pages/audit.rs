@@ -6,6 +6,7 @@ use axum::response::Response;
 use holdfast_proto::admin::TenantAuditRequest;
 use maud::{Markup, html};
 
+use super::FIRST_PAGE_WAIT;
 use super::key::{get, heading};
 use crate::console::{
     audit::{self, Record, TopRecords, user_of},
@@ -14,6 +15,7 @@ use crate::console::{
     html::{self, Section, card, choice, field, note, table},
     names::{message, shown},
     request::Context,
+    sampler::{History, Sample},
 };
 
 const SHOWN_RECORDS: usize = 100;
@@ -234,22 +236,29 @@ pub(super) async fn activity(context: Context) -> Response {
             }
         };
         match best.match_count {
-            0 => note("The audit log has none in the last 15 minutes."),
+            0 => note("The audit log of your tenant has none in the last 15 minutes."),
             _ => table(label, &["User", "Request", last], &rows),
         }
     };
     let clock = |record: &Record| time(record).chars().skip(11).collect();
+    let history = context.app.samples.history(FIRST_PAGE_WAIT).await;
+    let platform = history.latest().and_then(Sample::platform);
+    let has_other_tenants = platform.is_some_and(|all| all.tenants > 1);
     let (denied, slowest) = match audit::activity(&context.app).await {
         Ok(mut found) => (
             html! {
                 (summary_table("Denied requests", &mut found.denied, "#Time (UTC)", clock))
                 @for gap in &found.gaps { p.problem { (gap) } }
+                @if has_other_tenants {
+                    (note("The records of other tenants are theirs. This number includes them:"))
+                    (denied_count(&history))
+                }
                 p.note { a href="audit?outcome=denied" { "All denied requests" } }
             },
             summary_table("Slowest requests", &mut found.slowest, "#Took", duration),
         ),
         Err(problem) => (
-            html! { (note(&problem.0)) (denied_count(&context).await) },
+            html! { (note(&problem.0)) (denied_count(&history)) },
             note(&format!(
                 "Single requests come from the audit log. {}",
                 problem.0
@@ -266,9 +275,8 @@ pub(super) async fn activity(context: Context) -> Response {
     context.page(Section::Overview, "Denied and slow requests", Ok(content))
 }
 
-/// The number of denied requests from the metrics, for users who cannot read an audit log.
-async fn denied_count(context: &Context) -> Markup {
-    let history = context.app.samples.history(Default::default()).await;
+/// The number of denied requests from the metrics.
+fn denied_count(history: &History) -> Markup {
     let metrics = history.latest().into_iter().flat_map(|s| s.metrics());
     html! {
         @if let Some(count) = metrics.filter_map(|m| m.denied).reduce(|a, b| a + b) {

@@ -151,12 +151,14 @@ async fn put(context: &Context, draft: &Draft<'_>) -> Result<SaveOutcome, Proble
         ignore_lease: draft.revision != 0,
         ..Default::default()
     });
-    Ok(
-        match execute_if_unchanged(context, &key, draft.revision, put).await? {
-            true => SaveOutcome::Saved(key),
-            false => SaveOutcome::Conflict(get(context, &key, 0).await?, value),
-        },
-    )
+    if execute_if_unchanged(context, &key, draft.revision, put).await? {
+        return Ok(SaveOutcome::Saved(key));
+    }
+    // A form that is sent twice finds its own value.
+    Ok(match get(context, &key, 0).await? {
+        Some(stored) if stored.value == value => SaveOutcome::Saved(key),
+        stored => SaveOutcome::Conflict(stored, value),
+    })
 }
 
 /// After a failure, the form comes back with the user's text.
@@ -198,10 +200,12 @@ pub(super) async fn delete(context: Context) -> Response {
             ..Default::default()
         });
         let revision = context.number("revision").unwrap_or(-1);
-        match execute_if_unchanged(&context, &key, revision, delete).await? {
-            true => Ok(context.folder_link(folder_of(&key)) + "&done=deleted"),
-            false => Err("Not deleted: somebody has changed this key. Look at it again.".into()),
+        let is_gone = execute_if_unchanged(&context, &key, revision, delete).await?
+            || get(&context, &key, 0).await?.is_none();
+        if !is_gone {
+            return Err("Not deleted: somebody has changed this key. Look at it again.".into());
         }
+        Ok(context.folder_link(folder_of(&key)) + "&done=deleted")
     };
     context.changed(Section::Keys, next.await)
 }

@@ -11,21 +11,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures::{StreamExt, stream};
-use holdfast_client::{Retry, status_of_cancel_reason};
-use holdfast_proto::{
-    etcdserverpb::{self as pb, watch_request::RequestUnion},
-    mvccpb::{Event, event::EventType},
-};
+use holdfast_proto::mvccpb::{Event, event::EventType};
 use maud::html;
 use serde_json::{Value, json};
 use tokio::{
     sync::OwnedSemaphorePermit,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
-use tonic::Streaming;
 
 use super::{key::heading, keys::breadcrumbs};
 use crate::console::{
+    changes::{Changes, Interruption},
     cluster::Problem,
     format,
     html::{Section, table},
@@ -41,6 +37,7 @@ pub(crate) const MAX_WATCHES: usize = 4;
 const MAX_RANGES: usize = 100;
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 const BATCH_EVENTS: usize = 100;
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn show(context: Context) -> Response {
     let name = if context.has("key") { "key" } else { "prefix" };
@@ -68,12 +65,28 @@ pub(super) async fn show(context: Context) -> Response {
 
 struct Watch {
     context: Context,
-    responses: Streaming<pb::WatchResponse>,
+    changes: Changes,
+    /// What the page says while a member sends changes.
+    state: &'static str,
     _permit: OwnedSemaphorePermit,
 }
 
 fn message(content: &Value) -> String {
     format!("data: {content}\n\n")
+}
+
+/// The message for an interruption, and the watch if it continues.
+fn interrupted(interruption: Interruption, watch: Watch) -> (String, Option<Watch>) {
+    match interruption {
+        Interruption::Ended(problem) => (last_message(&problem), None),
+        Interruption::MemberFailed(Problem(cause)) => {
+            let state = format!("Interrupted. {cause} The watch resumes where it stopped.");
+            (
+                message(&json!({ "state": state, "is_interrupted": true })),
+                Some(watch),
+            )
+        }
+    }
 }
 
 fn last_message(problem: &Problem) -> String {
@@ -82,7 +95,7 @@ fn last_message(problem: &Problem) -> String {
 
 pub(super) async fn events(context: Context) -> Response {
     let messages = match open(context).await {
-        Ok((watch, state)) => stream::iter([message(&json!({ "state": state }))])
+        Ok(watch) => stream::iter([message(&json!({ "state": watch.state }))])
             .chain(stream::unfold(Some(watch), next))
             .boxed(),
         Err(problem) => stream::iter([last_message(&problem)]).boxed(),
@@ -91,7 +104,7 @@ pub(super) async fn events(context: Context) -> Response {
     ([(header::CONTENT_TYPE, "text/event-stream")], body).into_response()
 }
 
-async fn open(context: Context) -> Result<(Watch, &'static str), Problem> {
+async fn open(context: Context) -> Result<Watch, Problem> {
     let permit = (context.app.watches.clone().try_acquire_owned())
         .map_err(|_| "Four watches are open already. Close one, and reload this page.")?;
     let range = match context.has("key") {
@@ -105,87 +118,58 @@ async fn open(context: Context) -> Result<(Watch, &'static str), Problem> {
         _ => "Watching the first 100 of your ranges.",
     };
     spans.truncate(MAX_RANGES);
-    let watch = Watch {
-        responses: create(&context, &spans).await?,
-        context,
-        _permit: permit,
-    };
-    Ok((watch, state))
-}
-
-async fn create(
-    context: &Context,
-    spans: &[KeySpan],
-) -> Result<Streaming<pb::WatchResponse>, tonic::Status> {
-    let requests = spans.iter().map(|span| {
-        let (key, range_end) = span.to_wire();
-        pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-                key,
-                range_end,
-                fragment: true,
-                ..Default::default()
-            })),
-        }
-    });
-    let requests = stream::iter(requests.collect::<Vec<_>>());
-    let cluster = context.cluster();
-    let confirmed = cluster.call(Retry::Safe, requests, |link, requests| {
-        Box::pin(async move {
-            // The server continues a watch after the last request.
-            let mut responses = link.watch().watch(requests).await?;
-            // A watch reports a rejected token in its first response, and not as a status.
-            match responses.get_mut().message().await? {
-                Some(first) if first.canceled => Err(status_of_cancel_reason(&first.cancel_reason)),
-                Some(_) => Ok(responses),
-                None => Err(tonic::Status::unavailable("the watch was not confirmed")),
-            }
-        })
-    });
-    confirmed.await
+    let mut changes = Changes::new(spans);
+    match changes.connect(context.cluster()).await {
+        Ok(()) => Ok(Watch {
+            context,
+            changes,
+            state,
+            _permit: permit,
+        }),
+        Err(Interruption::Ended(problem) | Interruption::MemberFailed(problem)) => Err(problem),
+    }
 }
 
 /// The watch is `None` once it has ended. Waits for events, and returns the message with those of
 /// one interval.
 async fn next(watch: Option<Watch>) -> Option<(String, Option<Watch>)> {
     let mut watch = watch?;
+    let cluster = watch.context.cluster();
+    if !watch.changes.is_connected() {
+        sleep(RECONNECT_INTERVAL).await;
+        return Some(match watch.changes.connect(cluster).await {
+            Ok(()) => (message(&json!({ "state": watch.state })), Some(watch)),
+            Err(interruption) => interrupted(interruption, watch),
+        });
+    }
     let (mut rows, mut count) = (VecDeque::new(), 0);
     let mut deadline = None;
-    let end = loop {
+    let interruption = loop {
         let received = match deadline {
-            None => watch.responses.message().await,
+            None => watch.changes.next(cluster).await,
             Some(deadline) if Instant::now() >= deadline => break None,
-            Some(deadline) => match timeout_at(deadline, watch.responses.message()).await {
+            Some(deadline) => match timeout_at(deadline, watch.changes.next(cluster)).await {
                 Ok(received) => received,
                 Err(_) => break None,
             },
         };
-        let response = match received {
-            Ok(Some(response)) if !response.canceled => response,
-            Ok(Some(cancel)) => break Some(cancellation(&cancel)),
-            Ok(None) => break Some("The server has closed it.".into()),
-            Err(status) => break Some(status.into()),
+        let events = match received {
+            Ok(events) => events,
+            Err(interruption) => break Some(interruption),
         };
         deadline.get_or_insert_with(|| Instant::now() + BATCH_INTERVAL);
-        count += response.events.len();
-        let newest = response.events.len().saturating_sub(BATCH_EVENTS);
-        let events = response.events[newest..].iter();
-        rows.extend(events.filter_map(|event| row(&watch.context, event)));
+        count += events.len();
+        let newest = events[events.len().saturating_sub(BATCH_EVENTS)..].iter();
+        rows.extend(newest.filter_map(|event| row(&watch.context, event)));
         rows.drain(..rows.len().saturating_sub(BATCH_EVENTS));
         tokio::task::yield_now().await;
     };
     let batch = message(&json!({ "rows": rows, "count": count }));
-    Some(match end {
-        Some(problem) => (batch + &last_message(&problem), None),
-        None => (batch, Some(watch)),
-    })
-}
-
-fn cancellation(response: &pb::WatchResponse) -> Problem {
-    match response.compact_revision {
-        0 => tonic::Status::aborted(&response.cancel_reason).into(),
-        _ => "The changes that it had yet to show are compacted.".into(),
-    }
+    let (last, watch) = match interruption {
+        Some(interruption) => interrupted(interruption, watch),
+        None => (String::new(), Some(watch)),
+    };
+    Some((batch + &last, watch))
 }
 
 fn row(context: &Context, event: &Event) -> Option<Value> {
