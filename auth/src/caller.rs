@@ -20,8 +20,7 @@ pub enum Caller {
         token: Option<TokenEpochs>,
     },
     /// A caller without a user record, authenticated by a certificate; it then has no roles.
-    /// Members of release 0.2.0 also create this caller, with roles, for a token that their
-    /// `--auth-jwks-file` verifies. Their log entries must apply with the same result everywhere.
+    /// Log entries of format level 2 also have this caller with roles, and must keep their results.
     External {
         /// Name of the caller, as the issuer or certificate has it.
         subject: Arc<str>,

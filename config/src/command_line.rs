@@ -6,7 +6,6 @@ use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::help::Help;
-use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, Support};
 use crate::value::parse_bool;
@@ -55,7 +54,6 @@ impl CommandLine {
                 _ => {}
             }
             let Some((key, older)) = Key::by_flag(name) else {
-                removed::refuse_flag(name)?;
                 let nearest = nearest(name, Key::flag_names());
                 return Err(ConfigError::UnknownFlag {
                     given: name.to_owned(),

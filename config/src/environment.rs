@@ -8,7 +8,6 @@ use std::ffi::OsString;
 use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
-use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, ROWS, Support};
 
@@ -65,7 +64,6 @@ pub(crate) fn read(
                 .known
                 .insert(name.to_owned(), (*key, *older, value));
         } else if !is_tolerated(name) {
-            removed::refuse_variable(name)?;
             variables.unknown.push(name.to_owned());
         }
     }

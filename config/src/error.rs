@@ -96,16 +96,6 @@ pub enum ConfigError {
         /// The reason, and the alternative.
         reason: &'static str,
     },
-    /// A setting that only earlier releases had.
-    #[error("--{name} ({origin}) no longer exists. Remove it, and {replacement}")]
-    Removed {
-        /// The setting.
-        name: &'static str,
-        /// Where it was given.
-        origin: Origin,
-        /// What to do instead.
-        replacement: &'static str,
-    },
     /// Settings that contradict each other.
     #[error("{0}")]
     Conflict(String),

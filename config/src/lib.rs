@@ -15,7 +15,6 @@
 //! `profile`. `validate` checks combinations of settings. [`Config::check_founding`] and
 //! [`Config::check_bootstrap`] check what applies only to a new data directory. `image` has the
 //! defaults of the container image. `memory` divides the memory limit, which `cgroup` may find.
-//! `removed` lists the settings that only earlier releases had.
 
 mod allowed;
 mod audit;
@@ -44,7 +43,6 @@ mod origin;
 mod print;
 mod profile;
 mod profile_settings;
-mod removed;
 mod sandbox;
 mod security;
 mod settings;

@@ -5,7 +5,7 @@
 ///
 /// A number never changes its meaning, because a unit or an operator of one release supervises the
 /// servers of another. 75 and 78 are those of sysexits(3), and systemd gives no meaning to the
-/// higher ones.
+/// higher ones. 80 to 82, 84 and 85 have had a meaning, and must not get another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerExit {
     /// Restart: the failure is not known to be permanent.
@@ -39,10 +39,6 @@ impl ServerExit {
         Self::LogDamaged,
     ];
 
-    /// The codes that release 0.2.0 has for some cases of [`Self::Settings`]. They must never get
-    /// another meaning.
-    pub const RETIRED_CODES: [u8; 5] = [80, 81, 82, 84, 85];
-
     /// The exit code of the process.
     pub fn code(self) -> u8 {
         self as u8
@@ -51,9 +47,6 @@ impl ServerExit {
     /// `None` for success, and for the codes that stand for signals.
     pub fn from_code(code: i32) -> Option<Self> {
         let code = u8::try_from(code).ok()?;
-        if Self::RETIRED_CODES.contains(&code) {
-            return Some(Self::Settings);
-        }
         Self::ALL.into_iter().find(|exit| exit.code() == code)
     }
 

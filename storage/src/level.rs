@@ -4,26 +4,22 @@
 
 use std::sync::LazyLock;
 
-/// The level of release 0.1.0. Data that names no level has this one.
+/// Data that names no level has this one.
 pub const FIRST_LEVEL: u32 = 1;
 
 /// The oldest level that this program writes. A new cluster begins with it, and older data is
 /// raised to it.
-pub const OLDEST_LEVEL: u32 = 2;
+pub const OLDEST_LEVEL: u32 = 3;
 
-/// For each level from [`OLDEST_LEVEL`] on, the first release that reads it. Append one to add a
+/// For each level from [`FIRST_LEVEL`] on, the first release that reads it. Append one to add a
 /// level.
-const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
-/// From this level on, the command that forces the abort of a move has a time.
-pub const TIMED_FORCED_ABORT_LEVEL: u32 = 3;
-/// From this level on, a leader claims the timeline of backups through the log.
-pub const TIMELINE_CLAIMS_LEVEL: u32 = 3;
 /// From this level on, writes are refused when the state has outgrown the members' memory.
 pub const MEMORY_REFUSALS_LEVEL: u32 = 4;
 
 /// A level above all real ones. Only debug builds know it, and only with [`TEST_LEVEL_VARIABLE`].
-pub const TEST_LEVEL: u32 = OLDEST_LEVEL + RELEASES.len() as u32;
+pub const TEST_LEVEL: u32 = FIRST_LEVEL + RELEASES.len() as u32;
 /// With this environment variable, a debug build stands in for the next release.
 pub const TEST_LEVEL_VARIABLE: &str = "TEST_HOLDFAST_NEXT_LEVEL";
 
@@ -38,7 +34,7 @@ pub fn newest_level() -> u32 {
 /// The first release that reads `level`, which must not be above [`newest_level`]. Backups record
 /// it, because an older program cannot know it.
 pub fn first_release(level: u32) -> &'static str {
-    let known = RELEASES.get(level.saturating_sub(OLDEST_LEVEL) as usize);
+    let known = RELEASES.get(level.saturating_sub(FIRST_LEVEL) as usize);
     known.unwrap_or(&"99.0.0-test")
 }
 

@@ -457,7 +457,6 @@ impl Description {
             was_removed: self.was_removed,
             release: self.release.clone(),
             directory_level: self.directory_level,
-            has_converted_catalog: true,
             members: self
                 .members
                 .iter()

@@ -92,15 +92,10 @@ impl PeerNet {
         &self,
         to: u64,
         tenant: u32,
-        majority: Vec<u64>,
         deadline: Duration,
     ) -> Result<(), CallError> {
         let hello = Some(self.shared.me.hello(to));
-        let message = pb::DivergenceRequest {
-            hello,
-            tenant,
-            majority,
-        };
+        let message = pb::DivergenceRequest { hello, tenant };
         let pb::DivergenceResponse {} = self
             .call(to, "ReportDivergence", &message, deadline)
             .await?;

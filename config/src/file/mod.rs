@@ -10,7 +10,6 @@ use std::path::Path;
 use holdfast_runtime::{input, terminal::nearest};
 
 use crate::error::ConfigError;
-use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, ROWS, Row, ValueKind};
 use node::{Node, shown_key};
@@ -44,7 +43,6 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
 
     for (name, node) in flat {
         let Some((file_key, (key, older))) = known.get_key_value(name.as_str()) else {
-            removed::refuse_file_key(path, &name)?;
             return Err(misplaced_flag_hint(&name).map_or_else(
                 || ConfigError::UnknownKey {
                     path: path.to_owned(),

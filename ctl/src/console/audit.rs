@@ -69,7 +69,7 @@ pub(crate) struct Record {
     id: String,
     stage: String,
     keys: Vec<Vec<Option<RecordText>>>,
-    /// Release 0.2.0 could record hashes in place of `keys`.
+    /// Records of format level 2 may have hashes in place of `keys`.
     keys_hashed: Option<IgnoredAny>,
     keys_truncated: bool,
     writes: Option<u64>,
@@ -148,7 +148,8 @@ impl Record {
 
     /// Whether the call can change keys.
     pub(crate) fn is_write(&self) -> bool {
-        let is_write = |rpc: Rpc| rpc.row().effect == Effect::ChangesKeys || rpc == Rpc::LeaseRevoke;
+        let is_write =
+            |rpc: Rpc| rpc.row().effect == Effect::ChangesKeys || rpc == Rpc::LeaseRevoke;
         self.known_rpc().is_some_and(is_write)
     }
 }

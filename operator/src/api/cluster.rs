@@ -129,7 +129,7 @@ impl Default for Storage {
     fn default() -> Storage {
         Storage {
             size: Quantity("10Gi".to_owned()),
-            // By default, two logs have eleven files of 100 MiB each. Release 0.2.0 wrote four.
+            // By default, two logs have eleven files of 100 MiB each. Old claims have four logs.
             audit_size: Quantity("5Gi".to_owned()),
             storage_class_name: None,
         }

@@ -11,8 +11,8 @@ use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::{
     ServerExit,
     admin::{HealthProblem, PlatformHealth},
-    problem::ProblemKind as Kind,
     etcdserverpb as pb,
+    problem::ProblemKind as Kind,
 };
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -32,7 +32,11 @@ const DAMAGE_KINDS: &[Kind] = &[
     Kind::NoGoodCopy,
     Kind::AwaitingRollback,
 ];
-const BACKUP_FAILURE: &[Kind] = &[Kind::BackupFails, Kind::BackupUnreadable, Kind::BackupNotRenewed];
+const BACKUP_FAILURE: &[Kind] = &[
+    Kind::BackupFails,
+    Kind::BackupUnreadable,
+    Kind::BackupNotRenewed,
+];
 const BACKUP_PENDING: &[Kind] = &[Kind::BackupUnknown];
 
 /// A cluster's pods and claims.
@@ -489,7 +493,7 @@ mod tests {
     fn a_permanent_failure_is_shown_with_its_reason_also_if_its_code_is_retired() {
         let shown = |code| down_reason(&ended_pod(code, r#"{"error":"the reason"}"#)).unwrap();
         assert_eq!(shown(1), "the reason");
-        for code in [78, 80, 81, 82, 83, 84, 85] {
+        for code in [78, 83] {
             assert_eq!(shown(code), format!("permanent failure {code}: the reason"));
         }
     }

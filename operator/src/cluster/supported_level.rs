@@ -1,6 +1,6 @@
 //! Pauses a cluster whose format level this release does not support.
 //!
-//! The server refuses a data directory at level 1. So the first member of such a cluster that got a
+//! The server refuses a data directory below level 3. So the first member of such a cluster that got a
 //! new image would stay down. The operator therefore learns the level before it changes a member.
 
 use super::names::FOUNDER_ANNOTATION;
@@ -10,9 +10,8 @@ use holdfast_proto::admin::UpgradeStatusRequest;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::time::Duration;
-use tonic::Code;
 
-const OLDEST_SUPPORTED_LEVEL: u32 = 2;
+const OLDEST_SUPPORTED_LEVEL: u32 = 3;
 /// The level in the status of a new object, until a member has answered.
 const UNKNOWN_LEVEL: u32 = 0;
 /// A member waits up to 2 s for the other members before it answers.
@@ -20,9 +19,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 const LEVEL_UNSUPPORTED: Pause = Pause {
     reason: "LevelUnsupported",
-    message: "the cluster has format level 1, so this operator changes no member: install the \
-              operator of 0.2.0, give the cluster the image of 0.2.0, set \
-              spec.upgrade.finalizeLevel to 2, and wait for the condition Finalized",
+    message: "the cluster has a format level below 3, so this operator changes no member: with the \
+              operator and the image of 0.3.0, set spec.upgrade.finalizeLevel to 3, and wait for \
+              the condition Finalized",
 };
 const LEVEL_UNKNOWN: Pause = Pause {
     reason: "LevelUnknown",
@@ -34,7 +33,7 @@ impl Reconciliation<'_> {
     /// Returns why no member may be changed, if the format level forbids that. Asks the members
     /// until the status has a supported level, because a level never falls.
     pub(super) async fn check_level(&mut self, inventory: &Inventory) -> Option<Pause> {
-        // A new cluster can be at level 1 until all its founders have started.
+        // A new cluster can be at a lower level until all its founders have started.
         let is_founder = |pod: &Pod| pod.annotations().contains_key(FOUNDER_ANNOTATION);
         if self.status.format_level >= OLDEST_SUPPORTED_LEVEL
             || inventory.pods.iter().any(is_founder)
@@ -57,11 +56,8 @@ impl Reconciliation<'_> {
         let ip = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
         let name = pod.name_any();
         let client = self.context.pod_client(cluster, &name, ip).await.ok()?;
-        match client.upgrade_status(&UpgradeStatusRequest {}).await {
-            Ok(status) => Some(status.level),
-            // A release without this RPC knows only level 1.
-            Err(error) => (error.code() == Code::Unimplemented).then_some(1),
-        }
+        let status = client.upgrade_status(&UpgradeStatusRequest {}).await;
+        Some(status.ok()?.level)
     }
 }
 
@@ -81,10 +77,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_at_level_1_is_paused_even_while_it_is_down() {
+    fn a_cluster_at_level_2_is_paused_even_while_it_is_down() {
         for is_upgrade_due in [true, false] {
-            assert_eq!(pause_at(1, is_upgrade_due), Some(LEVEL_UNSUPPORTED));
-            assert_eq!(pause_at(2, is_upgrade_due), None);
+            assert_eq!(pause_at(2, is_upgrade_due), Some(LEVEL_UNSUPPORTED));
+            assert_eq!(pause_at(4, is_upgrade_due), None);
             assert_eq!(pause_at(3, is_upgrade_due), None);
         }
     }

@@ -83,7 +83,7 @@ fn of_boot(error: &BootError) -> ServerExit {
         | BootError::Force(_)
         | BootError::Profile { .. }
         | BootError::Restore(RestoreError::Founding(_) | RestoreError::Level(_))
-        | BootError::Store(OpenError::NewerFormat { .. } | OpenError::OlderFormat { .. })
+        | BootError::Store(OpenError::NewerFormat { .. })
         | BootError::Tokens(TokensError::Flag(_))
         | BootError::Traces(ExporterError::Address(_)) => Settings,
         BootError::Identity(IdentityError::Damaged { .. })
@@ -163,7 +163,6 @@ fn of_backup_key(error: &KeyError) -> ServerExit {
 fn of_data_dir(error: &DataDirError) -> ServerExit {
     match error {
         DataDirError::Etcd { .. }
-        | DataDirError::Encrypting { .. }
         | DataDirError::FailedConversion(_)
         | DataDirError::Foreign { .. }
         | DataDirError::LogDirChanged { .. }

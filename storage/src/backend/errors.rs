@@ -35,12 +35,6 @@ pub enum OpenError {
         /// The newest format this program knows.
         supported: u32,
     },
-    /// The catalog has the format of level 1. This is not damage, and nothing was changed.
-    #[error("{} is of an older release, and was not changed. Convert this member's data directory with `holdfastctl upgrade convert`", path.display())]
-    OlderFormat {
-        /// The catalog's directory.
-        path: PathBuf,
-    },
     /// The keyring does not match the store. This is not damage, so the store is not moved aside.
     #[error("store {}: {reason}; put back this member's own keyring files, or replace the member", path.display())]
     Key {
@@ -74,7 +68,6 @@ impl OpenError {
         | OpenError::Locked { path }
         | OpenError::Key { path, .. }
         | OpenError::NewerFormat { path, .. }
-        | OpenError::OlderFormat { path }
         | OpenError::Damaged { path, .. }) = &mut self;
         *path = real_path(path);
         self

@@ -39,9 +39,7 @@ mod tests;
 pub use batch::Batch;
 pub use errors::{Damage, OpenError, PersistError, ReadError};
 pub use external::{ExternalEngine, ExternalRows, ExternalSnapshot, ExternalStorage};
-pub(crate) use files::{
-    CatalogDatabase, FJALL_DIR, check_manifest, io_error, remove_unused, segment_owner,
-};
+pub(crate) use files::{CatalogDatabase, FJALL_DIR, check_manifest, io_error, segment_owner};
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use generations::CurrentGeneration;
 pub(crate) use generations::current_generation_dir;

@@ -74,7 +74,7 @@ pub enum DataDirError {
         supported: u32,
     },
     /// The directory has a format level that this program no longer reads.
-    #[error("data directory {0} is of an older release, and was not changed. Stop all members, and convert the directory of each: `holdfastctl upgrade convert {0} NEW_DIR`", path.display())]
+    #[error("data directory {0} has an old format level, and was not changed. Start this member with its previous program, and finalize the upgrade to Holdfast {1} first. Or stop all members, and convert the directory of each: `holdfastctl upgrade convert {0} NEW_DIR`", path.display(), crate::level::first_release(crate::level::OLDEST_LEVEL))]
     OlderFormat {
         /// The directory.
         path: PathBuf,
@@ -89,12 +89,6 @@ pub enum DataDirError {
     #[error("data directory: {} holds data, but the file FORMAT is missing; restore it or use another directory", path.display())]
     MissingFormat {
         /// The subdirectory that holds data.
-        path: PathBuf,
-    },
-    /// Release 0.2.0 was interrupted while it replaced the files by their encrypted copies.
-    #[error("data directory {}: release 0.2.0 was interrupted while it encrypted this directory, which this release cannot finish. Start the member once with 0.2.0 and the same --encryption-key. The directory was not changed", path.display())]
-    Encrypting {
-        /// The directory.
         path: PathBuf,
     },
     /// The directory belongs to etcd.

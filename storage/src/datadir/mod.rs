@@ -53,9 +53,6 @@ pub(crate) const IDENTITY_FILE: &str = "identity";
 const FORCED_FILE: &str = "forced";
 /// Exists while a backup is restored.
 pub(crate) const RESTORING_FILE: &str = "restoring";
-/// One of these existed for as long as release 0.2.0 had copies of files, while it converted an
-/// unencrypted directory to an encrypted one.
-const CONVERSION_FOLDERS: [&str; 3] = ["encrypting", "encrypted.removing", "encrypted.moving"];
 
 /// An open data directory. Dropping it releases its locks.
 #[derive(Debug)]
@@ -111,24 +108,6 @@ impl DataDir {
         read_level(path).map(drop)
     }
 
-    /// Checks that release 0.2.0 was not interrupted while it encrypted the directory. Such a
-    /// directory may have only a part of its log or store, and would be taken for damaged or empty.
-    /// Changes nothing.
-    ///
-    /// # Errors
-    /// [`DataDirError::Encrypting`].
-    pub fn check_no_conversion(path: &Path) -> Result<(), DataDirError> {
-        if CONVERSION_FOLDERS
-            .iter()
-            .any(|name| path.join(name).exists())
-        {
-            return Err(DataDirError::Encrypting {
-                path: path.to_owned(),
-            });
-        }
-        Ok(())
-    }
-
     /// Returns the member's identity and the directory of its raft log. Changes nothing.
     ///
     /// # Errors
@@ -136,7 +115,6 @@ impl DataDir {
     pub fn inspect(path: &Path) -> Result<(Identity, PathBuf), InspectError> {
         Self::check_free(path)?;
         Self::check_format(path)?;
-        Self::check_no_conversion(path)?;
         let identity = Identity::read(&path.join(IDENTITY_FILE))?;
         let identity = identity.ok_or_else(|| InspectError::NoIdentity {
             path: path.to_owned(),
@@ -174,7 +152,6 @@ impl DataDir {
         let mut warnings = Vec::new();
         create_directory(path)?;
         checks::refuse_etcd(path, known_log_dir(path)?.as_deref().or(wal_dir))?;
-        Self::check_no_conversion(path)?;
         warnings.extend(checks::check_owner(path)?);
         let formatted = exists(&path.join(FORMAT_FILE))?;
         if !formatted {

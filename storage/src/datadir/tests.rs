@@ -19,22 +19,6 @@ fn open(path: &Path) -> Result<DataDir, DataDirError> {
 }
 
 #[test]
-fn a_directory_with_an_interrupted_conversion_to_encryption_is_refused() {
-    for phase in ["encrypting", "encrypted.removing", "encrypted.moving"] {
-        let dir = tempfile::tempdir().unwrap();
-        drop(open(dir.path()).unwrap());
-        fs::create_dir(dir.path().join(phase)).unwrap();
-        let refused = open(dir.path());
-        assert!(matches!(refused, Err(DataDirError::Encrypting { .. })));
-        assert!(matches!(
-            DataDir::inspect(dir.path()),
-            Err(InspectError::Directory(DataDirError::Encrypting { .. }))
-        ));
-        assert!(dir.path().join(phase).exists());
-    }
-}
-
-#[test]
 fn a_new_directory_is_private_and_opens_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a").join("b");

@@ -1,13 +1,13 @@
 //! The catalog of format level 1: a tree of fjall's engine, lsm-tree, with the records of today.
 
-use crate::backend::{CatalogDatabase, FJALL_DIR, check_manifest, io_error, remove_unused};
+use crate::backend::{CatalogDatabase, FJALL_DIR, check_manifest, io_error};
+use holdfast_runtime::files::sync_dir;
 use lsm_tree::{
     AbstractTree, Config, Guard, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
 };
-use std::io;
-use std::path::Path;
+use std::{fs, io, path::Path};
 
-/// Replaces the tree in `folder`, unless release 0.2.0 has. Records are copied as they are stored,
+/// Replaces the tree in `folder`, unless it has a database already. Records are copied as they are stored,
 /// so encrypted ones need no key.
 pub(super) fn convert(folder: &Path) -> io::Result<()> {
     let path = folder.join(FJALL_DIR);
@@ -24,5 +24,13 @@ pub(super) fn convert(folder: &Path) -> io::Result<()> {
         }
         database.flush()?;
     }
-    remove_unused(folder)
+    // The old files can have erased records.
+    for entry in fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()? {
+        match entry.path() {
+            old if old == path => {}
+            old if old.is_dir() => fs::remove_dir_all(old)?,
+            old => fs::remove_file(old)?,
+        }
+    }
+    sync_dir(folder)
 }

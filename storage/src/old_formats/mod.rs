@@ -15,8 +15,9 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-/// The highest level whose directories may have an old catalog.
-const CONVERTED_LEVEL_MAX: u32 = 2;
+/// One of these exists if a program of level 2 was interrupted while it encrypted the directory,
+/// which may then have only a part of its log or store.
+const ENCRYPTION_FOLDERS: [&str; 3] = ["encrypting", "encrypted.removing", "encrypted.moving"];
 /// These are written anew, or are of no use to another process.
 const NOT_COPIED: [&str; 5] = [
     datadir::FORMAT_FILE,
@@ -63,8 +64,14 @@ pub fn convert_directory(
         "this is not the data directory of a member",
     )?;
     let _lock = datadir::lock_directory(old)?;
-    DataDir::check_no_conversion(old)?;
-    let is_old = datadir::stored_level(old)?.is_some_and(|level| level <= CONVERTED_LEVEL_MAX);
+    require(
+        !ENCRYPTION_FOLDERS
+            .iter()
+            .any(|name| old.join(name).exists()),
+        old,
+        "its encryption was interrupted: start the member once with its old program and the same --encryption-key",
+    )?;
+    let is_old = datadir::stored_level(old)?.is_some_and(|level| level < OLDEST_LEVEL);
     require(is_old, old, "this release opens it without a conversion")?;
     let old_log = datadir::known_log_dir(old)?;
     let fault = match old_log {

@@ -120,7 +120,7 @@ fn the_level_of_the_cluster_never_falls() {
     let mut group = Group::found(&[founder(1)]);
     let mut upgrade = publish(1, 1);
     if let Command::MemberPublish { version, .. } = &mut upgrade {
-        version.level = 2;
+        version.level = 4;
     }
     group.apply(&upgrade).unwrap();
     assert!(group.apply(&publish(1, 1)).is_err());
@@ -128,11 +128,11 @@ fn the_level_of_the_cluster_never_falls() {
     group.apply(&add(2, "http://x", false)).unwrap();
     group.apply(&Command::MemberRemove { id: 1 }).unwrap();
     group.restart(&[]);
-    assert_eq!(group.members().level(), 2);
+    assert_eq!(group.members().level(), 4);
     assert!(group.apply(&publish(2, 2)).is_err());
 }
 
-/// Members of 0.2.0 apply the same log, and go on with the same store.
+/// Members of the previous release apply the same log, and go on with the same store.
 #[test]
 fn entries_of_level_1_are_applied_until_level_2_is_recorded() {
     let mut group = Group::found(&[founder(1)]);

@@ -135,8 +135,8 @@ impl Model {
         let published = expected.iter().filter(|member| member.instance != 0);
         let lowest = published.map(|member| member.version.level).min();
         assert_eq!(found.version().map(|version| version.level), lowest);
-        // Until level 2 is recorded, the members work at it all the same.
-        assert_eq!(found.level(), self.level.max(2));
+        // Until level 3 is recorded, the members work at it all the same.
+        assert_eq!(found.level(), self.level.max(3));
     }
 }
 

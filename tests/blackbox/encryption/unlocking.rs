@@ -199,19 +199,3 @@ async fn a_key_with_an_unencrypted_directory_stops_the_start_and_changes_no_file
     server.restart();
     check_value(&server.raw().await).await;
 }
-
-#[tokio::test]
-async fn a_conversion_that_the_previous_release_has_not_finished_is_refused_unchanged() {
-    holdfast_only!();
-    let (key, plain) = (KeyFile::new(&[1]), ServerOptions::new().unencrypted());
-    let mut server = start_with_value(plain.clone()).await;
-    server.terminate();
-    let data = server.data_dir();
-    for phase in ["encrypting", "encrypted.removing", "encrypted.moving"] {
-        fs::create_dir(data.join(phase)).unwrap();
-        for options in [key.options(), plain.clone()] {
-            check_refused_unchanged(&data, options, "Start the member once with 0.2.0");
-        }
-        fs::remove_dir(data.join(phase)).unwrap();
-    }
-}

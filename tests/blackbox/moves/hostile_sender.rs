@@ -102,16 +102,16 @@ async fn a_tenant_with_the_highest_auth_revision_never_opens_and_the_target_rest
     // The UIDs of three tenants are made from these bytes.
     let (honest, outdated, hostile) = (1, 2, 3);
     // This shows that the encoding is right.
-    let sent = send(&target, honest, 2, whole_move(honest, 7)).await;
+    let sent = send(&target, honest, 3, whole_move(honest, 7)).await;
     assert_eq!(sent.unwrap(), CopyState::Open);
 
-    // A source cannot avoid the checks of level 2 by naming a lower level.
-    let sent = send(&target, outdated, 1, whole_move(outdated, 7)).await;
+    // A source cannot avoid the checks of level 3 by naming a lower level.
+    let sent = send(&target, outdated, 2, whole_move(outdated, 7)).await;
     let error = fails(sent, Code::FailedPrecondition);
-    let remedy = "upgrade the source to Holdfast 0.2.0";
+    let remedy = "upgrade the source to Holdfast 0.3.0";
     assert!(error.message().contains(remedy), "{error}");
 
-    let sent = send(&target, hostile, 2, whole_move(hostile, i64::MAX as u64)).await;
+    let sent = send(&target, hostile, 3, whole_move(hostile, i64::MAX as u64)).await;
     let error = fails(sent, Code::FailedPrecondition);
     let reason = "the state records of a move are invalid";
     assert!(error.message().contains(reason), "{error}");
@@ -119,7 +119,7 @@ async fn a_tenant_with_the_highest_auth_revision_never_opens_and_the_target_rest
     target.cluster.terminate(0);
     target.cluster.restart(0);
     target.serves().await;
-    match send(&target, hostile, 2, vec![Step::Open(offer(hostile))]).await {
+    match send(&target, hostile, 3, vec![Step::Open(offer(hostile))]).await {
         Ok(state) => assert_eq!(state, CopyState::Following),
         Err(error) => assert!(error.message().contains(reason), "{error}"),
     }

@@ -8,8 +8,7 @@ use std::fs;
 fn the_unit_and_the_reference_have_the_servers_codes() {
     let unit = include_str!("../../../deploy/systemd/holdfast.service");
     let page = include_str!("../../../docs/reference/exit-codes.md");
-    // The unit also supervises the previous release, after a downgrade.
-    let mut permanent = ServerExit::RETIRED_CODES.to_vec();
+    let mut permanent = Vec::new();
     for exit in ServerExit::ALL {
         let code = exit.code();
         let action = match code {
@@ -19,7 +18,6 @@ fn the_unit_and_the_reference_have_the_servers_codes() {
         };
         let row = format!("\n| {code} | {action} |");
         assert!(page.contains(&row), "{row}");
-        assert!(!ServerExit::RETIRED_CODES.contains(&code), "{code}");
         permanent.extend(exit.is_permanent().then_some(code));
     }
     permanent.sort_unstable();

@@ -352,11 +352,11 @@ async fn no_name_in_a_certificate_breaks_a_line() {
     check_lines(&file);
 }
 
-/// Rules of release 0.2.0 that keep key names out of the log.
+/// Rules with a level that does not exist.
 const HASHED: &str = "rules: [{level: keys_hashed}]";
 
 #[test]
-fn a_rule_that_asks_for_hashed_key_names_stops_the_start() {
+fn a_rule_with_an_unknown_level_stops_the_start() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let rules = folder.path().join("rules.yaml");
@@ -364,7 +364,7 @@ fn a_rule_that_asks_for_hashed_key_names_stops_the_start() {
     let flag = format!("--audit-rules-file={}", rules.display());
     let exit = Server::refusal(ServerOptions::new().flag(flag));
     assert!(
-        exit.failed() && exit.logged("use level metadata"),
+        exit.failed() && exit.logged("is not none, metadata or keys"),
         "{exit:#?}"
     );
 }
@@ -388,7 +388,9 @@ async fn rules_are_reloaded_by_sighup_and_a_bad_file_changes_nothing() {
             .reload(bad, "cannot reload the audit log's rules")
             .await;
     }
-    audited.reload(HASHED, "use level metadata").await;
+    audited
+        .reload(HASHED, "is not none, metadata or keys")
+        .await;
     root.put(put("between", "v")).await.unwrap();
     grant_lease(root, "a mark").await;
     file.end_of("Lease/LeaseGrant", "root").await;

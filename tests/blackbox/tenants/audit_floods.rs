@@ -73,7 +73,7 @@ async fn floods_rotate_no_change_of_access_of_another_tenant_away() {
     let retained = |name| AuditFile(site.path(&format!("audit.log.retained/{name}.log")));
     let lines = retained("administration").lines();
     assert!(lines.iter().any(|line| line["type"] == "lost"), "no flood");
-    // The retained logs of release 0.2.0 are verified too, and none can replace another.
+    // The retained logs of format level 2 are verified too, and none can replace another.
     fs::copy(retained("administration").0, retained("denied").0).unwrap();
     assert!(!file.verify(&["--closed"]).is_proven);
 }

@@ -83,12 +83,6 @@ impl Backups {
     }
 }
 
-/// Those of the commands from [`Backups::of`] that the old release can run. Release 0.2.0 has
-/// another format of the archive.
-pub(super) fn for_old_release(commands: &[String; 2]) -> &[String] {
-    &commands[..if Old.is_this_build() { 2 } else { 1 }]
-}
-
 /// Replaces the data of a cluster's only member, and leaves it stopped.
 pub(super) fn restore(
     release: Release,
@@ -117,7 +111,7 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
     cluster.raw(0).put(put("key", "value")).await.unwrap();
     let keys = cluster.raw(0).range(everything()).await.unwrap().kvs;
     let before = backups.of(&cluster).await;
-    for command in for_old_release(&before) {
+    for command in &before {
         restore(Old, command, &mut restored).unwrap();
         New.roll_out(&mut restored, &[0]);
         assert!(!is_finalized(&restored, 0).await, "{command}");
@@ -131,7 +125,7 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
             .unwrap()
     };
     assert!(verified(&after[1]).contains(&needed) && !verified(&before[1]).contains(&needed));
-    for command in for_old_release(&after) {
+    for command in &after {
         assert_fails(restore(Old, command, &mut restored), &needed);
     }
     for command in &after {

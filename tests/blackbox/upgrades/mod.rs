@@ -78,12 +78,11 @@ impl Release {
 
     /// Runs a command that needs no cluster.
     fn run(self, arguments: &str) -> Result<String, String> {
-        let (program, arguments) = match self.binary() {
-            _ if self.is_this_build() => (holdfastctl(), arguments.to_owned()),
-            // In release 0.2.0, the server has these commands.
-            old => (old, arguments.replace("restore cluster", "backup restore")),
-        };
-        let mut command = Command::new(program);
+        let mut command = Command::new(if self.is_this_build() {
+            holdfastctl()
+        } else {
+            self.binary().with_file_name("holdfastctl")
+        });
         command.env(TEST_LEVEL_VARIABLE, self.has_test_level());
         outcome(command.args(arguments.split_whitespace()))
     }

@@ -3,7 +3,7 @@
 
 use super::{
     Release::{self, New, Old},
-    backups::{Backups, for_old_release, restore},
+    backups::{Backups, restore},
     finalize, is_finalized,
 };
 use holdfast_harness::{
@@ -108,7 +108,7 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
     seconds.iter().for_each(|it| backups.assert_covers(it));
     // Before the finalization, the old release can restore the new release's backups.
     let revision = cluster.raw(0).revision().await;
-    for command in for_old_release(&backups.of(&cluster).await) {
+    for command in &backups.of(&cluster).await {
         restore(Old, command, &mut restored).unwrap();
         restored.restart(0);
         assert!(restored.raw(0).revision().await >= revision, "{command}");

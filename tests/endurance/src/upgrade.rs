@@ -71,7 +71,7 @@ async fn roll_out(
         if position > 0 {
             pause(world, MIXED_SHARE, random).await;
         }
-        // A new member of 0.2.0 has format level 1 until it has caught up with the others. This
+        // A new member of the previous release has an older level until it has caught up with the others. This
         // release refuses such a directory, so a replacement must end first.
         let redundancy = cluster.redundancy.lock().await;
         let control = member.control.lock().await;

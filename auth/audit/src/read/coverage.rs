@@ -63,7 +63,7 @@ impl GapCause {
             ),
             Self::Version => (
                 "version",
-                "the records of Holdfast 0.1.0 name neither certificates nor the tenant's UID",
+                "the records of format level 1 name neither certificates nor the tenant's UID",
             ),
         }
     }

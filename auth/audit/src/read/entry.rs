@@ -40,7 +40,7 @@ pub struct Entry {
     pub class: Option<String>,
     /// Keys (one element) and ranges (two elements).
     keys: Vec<Vec<Option<Text>>>,
-    /// Release 0.2.0 could record hashes in place of `keys`.
+    /// Records of format level 2 may have hashes in place of `keys`.
     pub(super) keys_hashed: Option<IgnoredAny>,
     pub(super) keys_truncated: bool,
     /// Serial number of the client's certificate.

@@ -1,4 +1,4 @@
-//! The records of release 0.1.0, which name neither a certificate nor the tenant's UID.
+//! The records of format level 1, which name neither a certificate nor the tenant's UID.
 
 use super::{entry::Entry, filter::Filter, owner::Owner};
 use crate::chain::NodeIdentity;

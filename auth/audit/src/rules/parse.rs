@@ -187,10 +187,6 @@ fn parse_level(text: &str) -> Result<Level, String> {
         "none" => Ok(Level::None),
         "metadata" => Ok(Level::Metadata),
         "keys" => Ok(Level::Keys),
-        "keys_hashed" => Err(
-            "level keys_hashed was removed: use level metadata, which leaves the key names out"
-                .to_owned(),
-        ),
         _ => Err(format!("level: {text:?} is not none, metadata or keys")),
     }
 }
@@ -290,10 +286,6 @@ mod tests {
             &["rule 2", "none"],
         );
         assert_rejected(&second("level: all"), &["rule 2", "\"all\" is not none"]);
-        assert_rejected(
-            &second("level: keys_hashed"),
-            &["rule 2", "keys_hashed was removed: use level metadata"],
-        );
         for rpc in ["Put", "KV/", "/Put", "K*/Put", "KV/P*", "a/b/c", "''"] {
             assert_rejected(
                 &second(&format!("level: keys, rpc: {rpc}")),

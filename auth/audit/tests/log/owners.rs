@@ -1,4 +1,4 @@
-//! Which records of 0.1.0 a tenant reads.
+//! Which records of format level 1 a tenant reads.
 
 use crate::{LONG_TIMEOUT, TestLog, TestNode, alice};
 use holdfast_audit::{

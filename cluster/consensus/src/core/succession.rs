@@ -9,8 +9,7 @@
 //! * It has responded to a heartbeat within half an election timeout.
 //! * It has the entries that were committed an election timeout ago.
 //! * It is in contact with a majority without the leader. Only the follower knows that, so it sets
-//!   `reject` in its heartbeat responses otherwise. Raft ignores the field in these messages, and
-//!   release 0.2.0 neither sets nor reads it.
+//!   `reject` in its heartbeat responses otherwise. Raft ignores the field in these messages.
 
 use super::Core;
 use crate::failure::Failure;

@@ -5,7 +5,7 @@
 use crate::moves::error::{MoveError, refused};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{Protections, TransferRequest, TransferResponse};
-use holdfast_storage::level::OLDEST_LEVEL;
+use holdfast_storage::level::{OLDEST_LEVEL, first_release};
 
 /// Refuses a side whose level this release does not support, and a target whose level is below the
 /// source's.
@@ -45,8 +45,9 @@ pub fn target_protections(response: &TransferResponse) -> Result<&Protections, M
 
 fn unsupported_level(side: &str) -> MoveError {
     refused(format!(
-        "the {side} has format level 1, which this release does not support: upgrade the {side} \
-         to Holdfast 0.2.0, and run `holdfastctl upgrade finalize` there"
+        "the {side} has a format level below {OLDEST_LEVEL}, which this release does not support: \
+         upgrade the {side} to Holdfast {}, and run `holdfastctl upgrade finalize` there",
+        first_release(OLDEST_LEVEL)
     ))
 }
 
@@ -55,11 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_side_at_level_1_or_without_a_level_is_refused_with_the_remedy() {
-        for old in [0, 1] {
-            for (source, target, side) in [(old, 2, "source"), (2, old, "target")] {
+    fn a_side_at_an_old_level_is_refused_with_the_remedy() {
+        for old in 0..OLDEST_LEVEL {
+            for (source, target, side) in [(old, 3, "source"), (3, old, "target")] {
                 let error = check_levels(source, target).unwrap_err().to_string();
-                let remedy = format!("upgrade the {side} to Holdfast 0.2.0");
+                let remedy = format!("upgrade the {side} to Holdfast {}", first_release(3));
                 assert!(error.contains(&remedy), "{error}");
             }
         }
@@ -72,9 +73,9 @@ mod tests {
 
     #[test]
     fn a_target_needs_at_least_the_level_of_the_source() {
-        assert_eq!(check_levels(2, 2).and(check_levels(2, 3)), Ok(()));
-        let error = check_levels(3, 2).unwrap_err().to_string();
-        assert!(error.contains("but the target only 2"), "{error}");
+        assert_eq!(check_levels(3, 3).and(check_levels(3, 4)), Ok(()));
+        let error = check_levels(4, 3).unwrap_err().to_string();
+        assert!(error.contains("but the target only 3"), "{error}");
     }
 
     #[test]
@@ -85,7 +86,7 @@ mod tests {
                 step: Some(step),
                 ..TransferRequest::default()
             };
-            check_request(&request, 2)
+            check_request(&request, 3)
         };
         assert_eq!(check(Step::DiscardSeconds(0)), Ok(()));
         assert_eq!(

@@ -57,14 +57,14 @@ pub fn inquiry(uid: TenantUid, last_move: &Move) -> TransferRequest {
 
 /// For a forced abort: returns the step that lets a source in the phase `Aborting` or `Moved` serve
 /// again, and whether to show [`FORCED_WARNING`]. `response` is the target's response to the
-/// [`inquiry`], if any. `unix_ms` is the present time, if the format level permits it.
+/// [`inquiry`], if any. `unix_ms` is the present time.
 ///
 /// # Errors
 /// The target has the tenant.
 pub fn forced_step(
     last_move: &Move,
     response: Option<&TransferResponse>,
-    unix_ms: Option<u64>,
+    unix_ms: u64,
 ) -> Result<(MoveStep, bool), MoveError> {
     let is_aborting = last_move.phase == MovePhase::Aborting;
     match response {
@@ -85,7 +85,7 @@ pub fn forced_step(
         {
             Ok((MoveStep::Reopen, false))
         }
-        _ => Ok((MoveStep::ForceOpen(last_move.phase, unix_ms), true)),
+        _ => Ok((MoveStep::ForceOpen(last_move.phase, Some(unix_ms)), true)),
     }
 }
 

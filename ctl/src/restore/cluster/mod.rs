@@ -15,7 +15,7 @@ use holdfast_state::{
     Origin, REVISION_STEP, TenantImage, TenantRecord, Timeline, raised_revision,
     registry_record_tenant,
 };
-use holdfast_storage::{TenantId, level::TIMELINE_CLAIMS_LEVEL};
+use holdfast_storage::TenantId;
 
 use super::{
     DRY_RUN_MESSAGE, Error,
@@ -226,7 +226,7 @@ fn records(found: &Found, time: Option<&RestoreTime>) -> Vec<(Bytes, Bytes)> {
     let mut records = vec![holdfast_state::level_record(found.level())];
     if let Some(timeline) = &found.continued_timeline {
         let parent = u128::from_str_radix(timeline_id(timeline), 16).unwrap_or(0);
-        let timeline = match time.filter(|_| found.level() >= TIMELINE_CLAIMS_LEVEL) {
+        let timeline = match time {
             Some(time) => Timeline::restored_from(parent, time.read_until_ms(found)),
             None => Timeline::child_of(parent),
         };

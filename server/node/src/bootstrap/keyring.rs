@@ -70,7 +70,6 @@ impl KeyringKey {
     pub fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
         let root = &config.data_dir;
         refuse_keys_inside(config)?;
-        DataDir::check_no_conversion(root)?;
         if DataDir::has_member(root) {
             DataDir::check_format(root)?;
             DataDir::check_free(root)?;

@@ -165,7 +165,6 @@ impl AuditSearch {
             log_begins: cursor.coverage.begins.clone(),
             records: entries.into_iter().map(record).collect(),
             cursor: (!cursor.is_done()).then(|| cursor.to_bytes().into()),
-            is_by_uid: true,
         })
     }
 }

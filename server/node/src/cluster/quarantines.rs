@@ -116,7 +116,7 @@ impl Node {
         match member == own_id {
             true => self.quarantine_diverged(tenant),
             false => net
-                .report_divergence(member, tenant.id.0, majority, PEER_TIMEOUT)
+                .report_divergence(member, tenant.id.0, PEER_TIMEOUT)
                 .await
                 .is_ok(),
         }

@@ -6,10 +6,9 @@ use super::{TenantsService, actions, refused};
 use crate::calls::call::Call;
 use crate::moves::{MOVES_MAX, departure};
 use holdfast_certs::Target;
-use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::cluster::fleet_client::{FleetConnection, new_move_id, status};
+use holdfast_proto::admin as pb;
 use holdfast_proto::fleet::{TransferRequest, TransferResponse, transfer_request::Step};
-use holdfast_proto::{Rpc, admin as pb};
 use holdfast_replica::moves::{
     Assessment, FORCED_WARNING, Risk, check_levels, check_movable, confirm_moved, forced_step,
     inquiry, target_protections,
@@ -19,10 +18,9 @@ use holdfast_state::{
     TenantError, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::TIMED_FORCED_ABORT_LEVEL;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::Status;
 
 const REFERENCE_BYTES_MAX: usize = 64;
 /// How long a request waits for a target that may be lost: less than the default timeout of
@@ -30,7 +28,11 @@ const REFERENCE_BYTES_MAX: usize = 64;
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl TenantsService<'_> {
-    pub(crate) fn tenant_move(&self, call: &Call<'_>, wire: pb::TenantMoveRequest) -> impl Future<Output = Result<pb::TenantMoveResponse, Status>> {
+    pub(crate) fn tenant_move(
+        &self,
+        call: &Call<'_>,
+        wire: pb::TenantMoveRequest,
+    ) -> impl Future<Output = Result<pb::TenantMoveResponse, Status>> {
         let urls = wire.target_urls[..wire.target_urls.len().min(MOVE_URLS_MAX)].join(",");
         let accepted = Risk::parse_all(&wire.accept)
             .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")));
@@ -165,10 +167,8 @@ impl TenantsService<'_> {
         last: &Move,
     ) -> Result<pb::TenantMoveResponse, Status> {
         let target_state = self.query_target(record.uid, last).await;
-        let has_time = self.state.tenants.members().level() >= TIMED_FORCED_ABORT_LEVEL;
-        let unix_ms = has_time.then(super::unix_ms);
         let (step, is_forced) =
-            forced_step(last, target_state.as_ref(), unix_ms).map_err(status)?;
+            forced_step(last, target_state.as_ref(), super::unix_ms()).map_err(status)?;
         let mut response = self.commit_step(call, record.uid, last.id, step).await?;
         if is_forced {
             tracing::warn!(tenant = record.name, "{FORCED_WARNING}");

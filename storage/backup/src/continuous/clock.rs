@@ -92,7 +92,7 @@ pub(crate) struct RevisionMark {
 /// Which state records a tenant had at a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum MarkedRecords {
-    /// Release 0.3.0 has written the mark.
+    /// The mark is of format level 3, and has only a revision.
     Unknown = 0,
     /// Those of the part before, with the changes that precede the mark in its own part.
     Changed = 1,

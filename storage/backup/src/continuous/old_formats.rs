@@ -1,4 +1,4 @@
-//! Reads the archives of releases 0.1.0 and 0.2.0 as timelines of today.
+//! Reads the archives of format levels 1 and 2 as timelines of today.
 //!
 //! They have today's items, encryption and parts. But each part is an object of its own, a manifest
 //! is always whole, and their timelines lie at the top of the archive. An upgraded cluster keeps the

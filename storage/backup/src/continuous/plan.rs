@@ -25,7 +25,7 @@ struct FoundMark {
     last: Option<RevisionMark>,
     /// The changes of records that lead to it.
     changes: RecordChanges,
-    /// Whether release 0.3.0 has written the part, whose marks have only a revision.
+    /// Whether the marks of the part have only a revision.
     lacks_records: bool,
 }
 

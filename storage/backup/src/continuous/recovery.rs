@@ -133,7 +133,7 @@ impl Recovery {
         batches
     }
 
-    /// The tenants with their names, limits and CAs. Release 0.3.0 has only those of the last backup
+    /// The tenants with their names, limits and CAs. Older archives have only those of the last backup
     /// before the target, so this also returns the tenants that were created between the two.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use prost::Message;
 use std::io;
 use std::ops::Range;
 
-/// The directory of all timelines. Release 0.2.0 has its own beside it.
+/// The directory of all timelines. Those of older formats lie beside it.
 pub(crate) const PREFIX: &str = "format-3";
 /// The stream has a directory for this many objects, so that short listings find the newest.
 pub(crate) const OBJECTS_PER_DIRECTORY: u64 = 1_000;

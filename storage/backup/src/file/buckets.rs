@@ -35,7 +35,7 @@ pub(crate) const FORMAT: &str = "format";
 /// The first release that reads this level, as text. Absent at the first level.
 pub(crate) const RELEASE: &str = "release";
 pub(crate) const CLUSTER_ID: &str = "cluster";
-/// The UID and the name of the tenant, as text. Release 0.3.0 writes neither.
+/// The UID and the name of the tenant, as text. Older files have neither.
 pub(crate) const TENANT_UID: &str = "tenantUid";
 pub(crate) const TENANT_NAME: &str = "tenantName";
 /// Present if the cluster had a continuous backup, which has the later revocations.

@@ -140,14 +140,7 @@ impl Catalog {
         options: &StoreOptions,
         anchor: &Arc<DirectoryAnchor>,
     ) -> Result<Catalog, OpenError> {
-        let path = folder.join(FJALL_DIR);
-        // A catalog of level 1 is a tree in `folder` itself.
-        if matches!(path.try_exists(), Ok(false)) && folder.join(CURRENT_FILE).exists() {
-            return Err(OpenError::OlderFormat {
-                path: folder.to_owned(),
-            });
-        }
-        let database = CatalogDatabase::open(&path)?;
+        let database = CatalogDatabase::open(&folder.join(FJALL_DIR))?;
         Ok(Catalog::new(folder, database, options, anchor))
     }
 

@@ -7,7 +7,7 @@
 //! There is one keyspace, because an ingestion is atomic only within one.
 
 use super::manifests::check_manifest;
-use crate::backend::{errors::OpenError, generations::remove_if_exists};
+use crate::backend::errors::OpenError;
 use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions,
     config::{CompressionPolicy, FilterPolicy},
@@ -52,23 +52,6 @@ fn open_or_create(path: &Path) -> io::Result<Database> {
         .max_cached_files(Some(OPEN_FILES_MAX))
         .open()
         .map_err(fjall_error)
-}
-
-/// Removes everything beside the database. Release 0.2.0 converts a catalog of an older format, and
-/// may have been stopped before it removed the old files, which can have erased records.
-pub(crate) fn remove_unused(folder: &Path) -> io::Result<()> {
-    let mut unused = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
-    unused.retain(|entry| entry.file_name() != FJALL_DIR);
-    if unused.is_empty() {
-        return Ok(());
-    }
-    // The database's name must be durable before the old catalog is removed.
-    sync_dir(folder)?;
-    unused.iter().try_for_each(|entry| match entry.path() {
-        path if path.is_dir() => remove_if_exists(&path),
-        path => holdfast_runtime::files::remove_if_exists(&path),
-    })?;
-    sync_dir(folder)
 }
 
 pub(crate) struct CatalogDatabase {

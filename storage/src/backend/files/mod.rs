@@ -33,7 +33,7 @@ mod writer;
 pub(super) use catalog::KEY_BYTES_MAX;
 pub use contents::StoreSpace;
 pub(super) use contents::{Contents, FileEngine};
-pub(crate) use database::{CatalogDatabase, FJALL_DIR, io_error, remove_unused};
+pub(crate) use database::{CatalogDatabase, FJALL_DIR, io_error};
 pub(crate) use directory::segment_owner;
 pub(crate) use manifests::check_manifest;
 pub(super) use open::{create, open};

@@ -7,7 +7,6 @@ use super::{
     checkpoint::{FORMAT_VERSION, set_position},
     contents::{Contents, FileEngine},
     damaged_files::DamagedFiles,
-    database,
     directory::{SegmentDirectory, SegmentFile},
     read::{Headers, invalid},
     removed_commands::RemovedCommands,
@@ -76,7 +75,6 @@ pub(in crate::backend) fn open(
     let view = catalog.view();
     let applied = read_position(&view)?;
     let erasures = read_erasures(&view, catalog.next_seqno()).map_err(in_catalog)?;
-    database::remove_unused(&catalog_path).map_err(in_catalog)?;
     let directory = SegmentDirectory::open(segments_path.clone(), options.keyring.clone());
     let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
     let (segments, unopened) = read_segments(&view, &directory, options)?;

@@ -42,35 +42,6 @@ fn record_key(kind: RecordKind, number: u64) -> Bytes {
 }
 
 #[test]
-fn a_catalog_of_level_1_is_refused_and_is_not_taken_for_damage() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(filled(dir.path()));
-    let catalog = dir.path().join(CATALOG);
-    // The state of a conversion that was stopped before it renamed its copy.
-    fs::rename(catalog.join("fjall"), catalog.join("fjall.new")).unwrap();
-    fs::write(catalog.join("current"), "a list of tables").unwrap();
-    let before = files_in(dir.path());
-    let Err(error @ OpenError::OlderFormat { .. }) = Store::open(dir.path(), options()) else {
-        panic!("the catalog is not refused for its format");
-    };
-    assert!(!error.is_damage() && error.to_string().contains("upgrade convert"));
-    assert_eq!(files_in(dir.path()), before);
-}
-
-#[test]
-fn a_start_removes_the_old_files_beside_a_converted_catalog() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(filled(dir.path()));
-    let catalog = dir.path().join(CATALOG);
-    fs::create_dir(catalog.join("tables")).unwrap();
-    for file in ["current", "tables/1"] {
-        fs::write(catalog.join(file), SECRET).unwrap();
-    }
-    check(&open(dir.path()), 20);
-    assert!(!has_secret(dir.path()));
-}
-
-#[test]
 fn a_flipped_truncated_or_deleted_file_of_a_catalog_never_gives_other_contents() {
     let dir = tempfile::tempdir().unwrap();
     drop(filled(dir.path()));

@@ -2,11 +2,8 @@
 //! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
-use crate::{ImportStep, MoveStep, TenantChange};
 use holdfast_auth::AuthChange;
-use holdfast_storage::level::{
-    OLDEST_LEVEL, TEST_LEVEL, TIMED_FORCED_ABORT_LEVEL, TIMELINE_CLAIMS_LEVEL, newest_level,
-};
+use holdfast_storage::level::{OLDEST_LEVEL, TEST_LEVEL, newest_level};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the
@@ -19,14 +16,6 @@ impl Command {
                 if name == "next-level" && newest_level() == TEST_LEVEL =>
             {
                 TEST_LEVEL
-            }
-            Command::Tenant(TenantChange::Move {
-                step: MoveStep::ForceOpen(_, Some(_)),
-                ..
-            })
-            | Command::Import(ImportStep::RaiseRevision(Some(_))) => TIMED_FORCED_ABORT_LEVEL,
-            Command::Tenant(TenantChange::BeginTimeline(timeline)) if timeline.has_claims() => {
-                TIMELINE_CLAIMS_LEVEL
             }
             Command::Put(_)
             | Command::DeleteRange(_)

@@ -4,9 +4,9 @@
 //! part of the log's meaning. So an upgraded member goes on publishing the old level, and the
 //! finalization is one entry that publishes the new level for all members.
 //!
-//! No level is recorded until all initial members have published theirs. Meanwhile, this program
-//! works at its oldest level, and release 0.2.0 at level 1. So a log can begin with entries of
-//! level 1, which have the same results at level 2.
+//! No level is recorded until all initial members have published theirs, and a converted directory
+//! has recorded an older one. Meanwhile, this program works at its oldest level. The commands of
+//! older levels have the same results there.
 
 use super::{Member, MemberVersion, Membership};
 use crate::command::Command;
@@ -16,17 +16,20 @@ use bytes::Bytes;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::level::OLDEST_LEVEL;
 
+/// The first level that is ever recorded. It is part of the log's meaning.
+const RECORDED_LEVEL_MIN: u32 = 2;
+
 impl Membership {
     /// The format level of the cluster. Members that cannot read it are refused.
     pub fn level(&self) -> u32 {
-        self.raised_level.unwrap_or(OLDEST_LEVEL)
+        self.raised_level.unwrap_or(0).max(OLDEST_LEVEL)
     }
 
     /// Raises the cluster's level to the lowest level of its members. A member that has not
     /// published its version has level 0, because it may run the older release.
     pub(super) fn raise_level(&mut self) {
         let lowest = self.iter().map(|member| member.version.level).min();
-        if lowest.is_some_and(|lowest| lowest >= self.level()) {
+        if lowest.is_some_and(|lowest| lowest >= self.raised_level.unwrap_or(RECORDED_LEVEL_MIN)) {
             self.raised_level = lowest;
         }
     }
@@ -53,7 +56,7 @@ impl Member {
 /// # Errors
 /// [`RestoreError::Read`], [`RestoreError::Record`].
 pub fn stored_level(view: &StoreView) -> Result<u32, RestoreError> {
-    Ok(recorded_level(view)?.unwrap_or(OLDEST_LEVEL))
+    Ok(recorded_level(view)?.unwrap_or(0).max(OLDEST_LEVEL))
 }
 
 /// `None` until all initial members have published a level.

@@ -32,7 +32,7 @@ fn the_level_rises_when_all_members_have_published_it() {
         name: format!("m{id}"),
         client_urls: Vec::new(),
         instance: id,
-        version: version(3, "3.7.1"),
+        version: version(4, "3.7.1"),
     };
     let unnamed = Member {
         name: String::new(),
@@ -41,10 +41,10 @@ fn the_level_rises_when_all_members_have_published_it() {
     let mut members = group([member(1), member(2), unnamed]);
     // Member 0xab never publishes a level, so the level rises only with its removal.
     for command in [publish(1), publish(2), Command::MemberRemove { id: 0xab }] {
-        assert_eq!(members.level(), 2);
+        assert_eq!(members.level(), 3);
         members = members.after(&command).unwrap();
     }
-    assert_eq!(members.level(), 3);
+    assert_eq!(members.level(), 4);
 }
 
 #[test]

@@ -11,7 +11,7 @@ const EPOCH_MS: u64 = 1_767_225_600_000;
 /// cjson, which rounds longer numbers, can send it.
 const REVISIONS_PER_MS: i64 = 100;
 
-/// Release 0.2.0 has raised revisions to the microseconds since 1970, which have 16 digits.
+/// Format level 2 raises revisions to the microseconds since 1970, which have 16 digits.
 const MICROSECOND_REVISION_MIN: i64 = 1_000_000_000_000_000;
 
 /// How far a revision rises that is already above the clock's.
@@ -22,7 +22,7 @@ pub const REVISION_STEP: i64 = 1_000_000_000_000;
 ///
 /// For example, a tenant at revision 5,000 continues at 3,153,600,000,000 at the start of 2027.
 pub fn raised_revision(last: i64, unix_ms: u64) -> i64 {
-    // These follow that release's clock, ahead of the steps that release 0.3.0 may have added.
+    // These follow that clock, ahead of the steps that later restores may have added.
     let micros = i64::try_from(unix_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
     let of_clock = micros.saturating_add(100 * REVISION_STEP);
     if (MICROSECOND_REVISION_MIN..of_clock).contains(&last) && of_clock < 1 << 52 {

@@ -232,7 +232,7 @@ impl World {
         let response = self.call(1 - side, inquiry(UID, &last)).ok();
         // Forced aborts are a minute apart, from the start of 2027.
         let unix_ms = 1_798_761_600_000 + 60_000 * self.counters.borrow().forced_aborts;
-        let Ok((step, warns)) = forced_step(&last, response.as_ref(), Some(unix_ms)) else {
+        let Ok((step, warns)) = forced_step(&last, response.as_ref(), unix_ms) else {
             return;
         };
         self.require(

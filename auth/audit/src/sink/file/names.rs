@@ -19,7 +19,7 @@ const MAX_FILES: usize = 100_000;
 /// The name of the retained log that this release writes.
 pub(crate) const RETAINED_LOG: &str = "administration";
 
-/// The names of the retained logs that are searched and verified. Release 0.2.0 wrote all three.
+/// The names of the retained logs that are searched and verified. Old directories have all three.
 pub(crate) const READABLE_RETAINED_LOGS: [&str; 3] = [RETAINED_LOG, "denied", "strict"];
 
 /// The name of a file after its rotation.

@@ -7,7 +7,6 @@ use crate::continuous::manifest::timeline_name;
 use crate::continuous::{Recovery, Target};
 use futures::TryStreamExt;
 use holdfast_state::{TenantUid, Timeline, level_record};
-use holdfast_storage::level::{OLDEST_LEVEL, TIMELINE_CLAIMS_LEVEL};
 use holdfast_storage::{Change, TenantId};
 use prost::Message;
 use std::fs;
@@ -149,33 +148,25 @@ async fn a_cluster_on_old_disks_that_has_passed_the_stream_begins_another_timeli
 
 #[tokio::test]
 async fn a_cluster_on_old_disks_that_has_repeated_a_term_does_not_mix_two_histories() {
-    for level in [OLDEST_LEVEL, TIMELINE_CLAIMS_LEVEL] {
-        let mut world = backed_up().await;
-        let (mut contents, index) = disks(&world);
-        let (first, term) = (world.timeline().id, world.group.lock().term);
-        let (key, value) = level_record(level);
-        contents.push(Change::PutMeta(key, value));
-        if level == OLDEST_LEVEL {
-            let (key, value) = Timeline::default().record();
-            contents.push(Change::PutMeta(key, value));
-        }
-        world.start_on_disks(contents, index);
-        world.round().await;
-        let ((contents, index), own) = (disks(&world), world.timeline().id);
-        assert_eq!(own == first, level == TIMELINE_CLAIMS_LEVEL);
-        world.elect();
-        write(&world).await;
-        world.round().await;
+    let mut world = backed_up().await;
+    let (contents, index) = disks(&world);
+    let (first, term) = (world.timeline().id, world.group.lock().term);
+    world.start_on_disks(contents, index);
+    world.round().await;
+    let ((contents, index), own) = (disks(&world), world.timeline().id);
+    assert_eq!(own, first);
+    world.elect();
+    write(&world).await;
+    world.round().await;
 
-        // The same term has other entries now, and its leader never reaches the archive.
-        world.group.lock().term = term + 1;
-        world.start_on_disks(contents, index);
-        write_another_history(&world);
-        world.elect();
-        world.round().await;
-        world.assert_current().await;
-        assert_eq!(world.timeline().id == own, level == OLDEST_LEVEL);
-    }
+    // The same term has other entries now, and its leader never reaches the archive.
+    world.group.lock().term = term + 1;
+    world.start_on_disks(contents, index);
+    write_another_history(&world);
+    world.elect();
+    world.round().await;
+    world.assert_current().await;
+    assert_ne!(world.timeline().id, own);
 }
 
 #[tokio::test]
@@ -252,7 +243,7 @@ async fn seconds_without_a_known_state_are_listed_as_a_gap_and_refused() {
     }
 }
 
-/// Writes a manifest of release 0.2.0, and returns its path.
+/// Writes a manifest of format level 2, and returns its path.
 async fn write_old_manifest(world: &World, timeline: u128, term: u64, offset_ms: i64) -> PathBuf {
     #[derive(Message)]
     struct OldManifest {

@@ -19,7 +19,7 @@ use holdfast_state::{
 };
 use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::lease::Millis;
-use holdfast_storage::level::TIMELINE_CLAIMS_LEVEL;
+use holdfast_storage::level::OLDEST_LEVEL;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
@@ -146,7 +146,7 @@ fn machine(contents: Vec<Change>, position: LogPosition) -> Machine {
         .open(StoreOptions::default())
         .unwrap();
     // The contents may have another level.
-    let (key, value) = level_record(TIMELINE_CLAIMS_LEVEL);
+    let (key, value) = level_record(OLDEST_LEVEL);
     store.stage(position, vec![Change::PutMeta(key, value)]);
     store.stage(position, contents);
     let options = MachineOptions {

@@ -129,7 +129,7 @@ impl Leader {
             ));
         }
         let is_claimed = shared.manifest.lock().is_claimed;
-        if !is_claimed && shared.uploader.can_claim()? {
+        if !is_claimed && shared.uploader.can_claim() {
             return Err(ArchiveError::Conflict("the format level has risen"));
         }
         if self.unwritten.is_some() {

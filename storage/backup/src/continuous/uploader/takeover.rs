@@ -9,15 +9,14 @@
 //! * The log has the same term as the stream at the last position that the stream covers. So it has
 //!   not lost the end of that term.
 //!
-//! Below format level 3, no claims can be committed. A leader then continues the timeline if the
+//! A leader that is stopping commits no claim. Its successor then continues the timeline if the
 //! terms agree, but with full backups, so that no tenant's backup mixes two histories.
 
 use super::Uploader;
 use crate::continuous::manifest::timeline_name;
 use crate::continuous::stream::{OBJECTS_PER_DIRECTORY, ReadableManifest};
 use crate::continuous::{ArchiveError, Manifest};
-use holdfast_state::{Timeline, stored_level};
-use holdfast_storage::level::TIMELINE_CLAIMS_LEVEL;
+use holdfast_state::Timeline;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) const SUPERSEDED: ArchiveError =
@@ -25,9 +24,8 @@ pub(super) const SUPERSEDED: ArchiveError =
 
 impl Uploader {
     /// A member that stops may have no quorum left for a claim, but should upload its last changes.
-    pub(super) fn can_claim(&self) -> Result<bool, ArchiveError> {
-        let level = stored_level(&self.tenants.store().view())?;
-        Ok(level >= TIMELINE_CLAIMS_LEVEL && !self.is_stopping.load(Relaxed))
+    pub(super) fn can_claim(&self) -> bool {
+        !self.is_stopping.load(Relaxed)
     }
 
     /// The id of the timeline that the leader of `term` writes, and the manifest for its first
@@ -43,7 +41,7 @@ impl Uploader {
             };
         }
         let mut manifest = continued.unwrap_or_default();
-        if self.can_claim()? && !timeline.claims.contains(&writer) {
+        if self.can_claim() && !timeline.claims.contains(&writer) {
             // A recent leader may yet write its first object, so its claim stays.
             timeline.claims = [
                 writer,
