@@ -2,9 +2,7 @@
 
 use crate::backend::{CatalogDatabase, FJALL_DIR, check_manifest, io_error};
 use holdfast_runtime::files::sync_dir;
-use lsm_tree::{
-    AbstractTree, Config, Guard, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
-};
+use lsm_tree::{AbstractTree, Config, Guard, SeqNo, SequenceNumberCounter};
 use std::{fs, io, path::Path};
 
 /// Replaces the tree in `folder`, unless it has a database already. Records are copied as they are stored,
@@ -19,8 +17,7 @@ pub(super) fn convert(folder: &Path) -> io::Result<()> {
         let mut database = CatalogDatabase::create(&path)?;
         for record in tree.map_err(io_error)?.iter(SeqNo::MAX, None) {
             let (key, value) = record.into_inner().map_err(io_error)?;
-            let record = InternalValue::from_components(key, value, 0, ValueType::Value);
-            database.overlay.insert(record);
+            database.buffer(&key, Some(&value));
         }
         database.flush()?;
     }

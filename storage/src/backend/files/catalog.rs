@@ -5,30 +5,21 @@
 //! The tree's sequence numbers also serve the store as a logical clock. For example, a file that
 //! was replaced at number 70 can be removed once [`Catalog::oldest_view`] is at least 70.
 
-use super::database::{CatalogDatabase, FJALL_DIR, io_error};
-use super::manifests::{CURRENT_FILE, TABLES_DIR};
+use super::database::{CatalogDatabase, DatabaseReader, FJALL_DIR, SeqNo};
 use super::sealed_record;
 use crate::backend::{StoreOptions, anchor::DirectoryAnchor, errors::OpenError};
 use crate::keyring::{CipherError, Keyring};
 use bytes::Bytes;
 use holdfast_runtime::files::sync_dir;
-use lsm_tree::{
-    AbstractTree, AnyTree, Guard, InternalValue, Memtable, SeqNo, SequenceNumberCounter, ValueType,
-    compaction::Leveled,
-};
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::{Path, PathBuf},
+    collections::BTreeMap,
+    io,
+    path::Path,
     sync::{Arc, Weak},
 };
 
 /// The tree's keys have at most 65,535 bytes, one of which is the [`CatalogKind`].
 pub(in crate::backend) const KEY_BYTES_MAX: usize = 65_534;
-/// Small tables keep merges short, and the space that they need small.
-const TABLE_BYTES: u64 = 2 << 20;
-/// The tree cannot list more than 255 flushes that it has not merged.
-const UNMERGED_FLUSHES_MAX: usize = 200;
 
 /// The first byte of a key. All numbers are big endian.
 #[derive(Clone, Copy)]
@@ -52,9 +43,7 @@ impl CatalogKind {
 /// The records at one moment.
 #[derive(Clone)]
 pub(super) struct CatalogView {
-    tree: AnyTree,
-    /// See [`CatalogDatabase::overlay`].
-    overlay: Arc<Memtable>,
+    reader: DatabaseReader,
     folder: Arc<Path>,
     keyring: Option<Arc<Keyring>>,
     /// The view sees the changes with lower sequence numbers. The tree keeps those versions while a
@@ -82,11 +71,10 @@ impl CatalogView {
         if let Some(keyring) = &self.keyring {
             stored_prefix = sealed_record::stored_prefix(keyring, &stored_prefix);
         }
-        let overlay = Some((Arc::clone(&self.overlay), *self.seqno_limit));
-        let found = self.tree.prefix(stored_prefix, *self.seqno_limit, overlay);
+        let found = self.reader.records(stored_prefix, *self.seqno_limit);
         // Copies, because a slice would keep its whole block in memory.
         let copies = found.map(|record| -> io::Result<(Bytes, Bytes)> {
-            let (key, value) = record.into_inner().map_err(io_error)?;
+            let (key, value) = record?;
             if let Some(keyring) = &self.keyring {
                 return sealed_record::open(keyring, &key, &value).map_err(io::Error::other);
             }
@@ -107,18 +95,15 @@ impl CatalogView {
 /// Writes the catalog. Readers use a [`CatalogView`].
 pub(super) struct Catalog {
     folder: Arc<Path>,
-    pub(super) tree: AnyTree,
-    /// The owner of `tree`.
-    database: CatalogDatabase,
+    pub(super) database: CatalogDatabase,
     keyring: Option<Arc<Keyring>>,
     /// Why a record could not be encrypted. No flush may follow.
     failure: Option<CipherError>,
-    sequence: SequenceNumberCounter,
     /// The sequence numbers of the views, oldest first.
     views: Vec<Weak<SeqNo>>,
     /// The memory of the changes since the last attempt to flush.
     pub(super) buffered_bytes: u64,
-    /// Must be dropped after `tree`, whose last clone removes replaced tables by their paths.
+    /// Must be dropped after `database`, whose last reader removes replaced tables by their paths.
     anchor: Arc<DirectoryAnchor>,
 }
 
@@ -150,15 +135,11 @@ impl Catalog {
         options: &StoreOptions,
         anchor: &Arc<DirectoryAnchor>,
     ) -> Catalog {
-        let (tree, sequence) = (database.tree(), database.sequence());
-        sequence.fetch_max(tree.get_highest_seqno().unwrap_or(0) + 1);
         Catalog {
             folder: folder.into(),
-            tree,
             database,
             keyring: options.keyring.clone(),
             failure: None,
-            sequence,
             views: Vec::new(),
             buffered_bytes: 0,
             anchor: Arc::clone(anchor),
@@ -167,27 +148,24 @@ impl Catalog {
 
     /// Writes a record in memory. A `value` of `None` removes the record.
     pub(super) fn set(&mut self, kind: CatalogKind, key: &[u8], value: Option<&[u8]>) {
-        let (key, seqno) = (kind.key(key), self.sequence.next());
+        let key = kind.key(key);
         match (&self.keyring, value) {
-            (None, value) => self.buffer(key, value, seqno),
+            (None, value) => self.buffer(&key, value),
             (Some(keyring), Some(value)) => match sealed_record::seal(keyring, &key, value) {
-                Ok((key, value)) => self.buffer(key, Some(&value), seqno),
+                Ok((key, value)) => self.buffer(&key, Some(&value)),
                 Err(error) => self.failure = Some(error),
             },
             (Some(keyring), None) => {
                 // A tenant without a key has no records.
                 if let Ok(key) = sealed_record::stored_key(keyring, &key) {
-                    self.buffer(key, None, seqno);
+                    self.buffer(&key, None);
                 }
             }
         }
     }
 
-    fn buffer(&mut self, key: Vec<u8>, value: Option<&[u8]>, seqno: SeqNo) {
-        let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
-        let change = InternalValue::from_components(key, value.unwrap_or_default(), seqno, kind);
-        let (bytes, _) = self.database.overlay.insert(change);
-        self.buffered_bytes += bytes;
+    fn buffer(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.buffered_bytes += self.database.buffer(key, value);
     }
 
     /// Fails if any [`Catalog::set`] has failed.
@@ -198,7 +176,7 @@ impl Catalog {
 
     /// A number above those of all changes, flushes and merges so far.
     pub(super) fn next_seqno(&self) -> SeqNo {
-        self.sequence.get()
+        self.database.next_seqno()
     }
 
     pub(super) fn view(&mut self) -> CatalogView {
@@ -206,8 +184,7 @@ impl Catalog {
         self.views.retain(|view| view.strong_count() > 0);
         self.views.push(Arc::downgrade(&seqno_limit));
         CatalogView {
-            tree: self.tree.clone(),
-            overlay: Arc::clone(&self.database.overlay),
+            reader: self.database.reader(),
             folder: Arc::clone(&self.folder),
             keyring: self.keyring.clone(),
             seqno_limit,
@@ -225,64 +202,30 @@ impl Catalog {
 
     /// Removes the files that were replaced before the oldest view.
     pub(super) fn remove_replaced(&self) -> io::Result<()> {
-        let (path, oldest) = (&self.tree.tree_config().path, self.oldest_view());
-        self.tree
-            .get_version_history_lock()
-            .maintenance(path, oldest)
-            .map_err(io_error)
+        self.database.remove_replaced(self.oldest_view())
     }
 
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.tree.disk_space()
+        self.database.disk_bytes()
     }
 
     /// Makes all changes durable.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.check()?;
-        if self.tree.l0_run_count() >= UNMERGED_FLUSHES_MAX {
+        if self.database.must_merge() {
             self.merge_all()?;
         }
         self.buffered_bytes = 0;
-        Self::write(&self.tree, || self.database.flush())
+        self.database.flush()
     }
 
     /// Merges some tables, if a level has too many.
     pub(super) fn merge_some(&self) -> io::Result<()> {
-        let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
-        let (tree, oldest) = (&self.tree, self.oldest_view());
-        Self::write(tree, || tree.compact(strategy, oldest).map_err(io_error))
+        self.database.merge_some(self.oldest_view())
     }
 
     /// Rewrites all tables, without the records that were removed before the oldest view.
     pub(super) fn merge_all(&self) -> io::Result<()> {
-        let (tree, oldest) = (&self.tree, self.oldest_view());
-        Self::write(tree, || {
-            tree.major_compact(TABLE_BYTES, oldest).map_err(io_error)
-        })
-    }
-
-    /// Runs a flush or a merge, and removes its unfinished tables if it fails. After an error for a
-    /// full disk, nothing has changed, and the call can be repeated.
-    fn write(tree: &AnyTree, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let path = &tree.tree_config().path;
-        let current = || fs::read(path.join(CURRENT_FILE));
-        let tables = || -> io::Result<BTreeSet<PathBuf>> {
-            fs::read_dir(path.join(TABLES_DIR))?
-                .map(|file| Ok(file?.path()))
-                .collect()
-        };
-        let (current_before, tables_before) = (current()?, tables()?);
-        let Err(error) = work() else {
-            return Ok(());
-        };
-        if current()? != current_before {
-            // The tree does not know its new list of tables, and would overwrite it.
-            return Err(io::Error::other(error));
-        }
-        // The tree would remove unfinished tables only at the next start.
-        tables()?
-            .difference(&tables_before)
-            .try_for_each(fs::remove_file)?;
-        Err(error)
+        self.database.merge_all(self.oldest_view())
     }
 }

@@ -1,21 +1,46 @@
-//! The catalog's fjall database.
+//! The catalog's fjall database. This is the only file that uses undocumented parts of fjall.
 //!
-//! fjall's journal keeps removed records, and a full disk in the journal or in a worker thread ends
-//! all writing until a restart. So neither is used. Changes wait in an *overlay* in memory, as in
-//! fjall's transactions, and a checkpoint ingests them as sorted tables. The persister merges.
+//! Changes wait in an *overlay* in memory, and a checkpoint ingests them as sorted tables. There is
+//! one keyspace, because an ingestion is atomic only within one. fjall's journal is not used: it
+//! keeps removed records.
 //!
-//! There is one keyspace, because an ingestion is atomic only within one.
+//! Each undocumented part is here because a test fails without it:
+//!
+//! * `worker_threads_unchecked(0)`, and merges through the keyspace's `tree`. A merge in fjall's
+//!   thread takes the space that a checkpoint needs, and a full disk ends that thread for good:
+//!   `a_member_with_a_full_disk_accepts_deletes_and_compactions`.
+//! * `major_compact` and the removal of replaced tables. No documented call says when a removed
+//!   record has left the files:
+//!   `a_defragmentation_ends_when_no_file_has_the_tenants_applied_commands`. Both need the
+//!   sequence number of the oldest view, so views read the tree at its own numbers.
+//! * The checks of fjall's files, here and in `manifests.rs`. fjall does not verify its list of
+//!   tables, and takes a missing one for an empty keyspace:
+//!   `a_flipped_truncated_or_deleted_file_of_a_catalog_never_gives_other_contents`.
 
-use super::manifests::check_manifest;
+use super::manifests::{CURRENT_FILE, TABLES_DIR, check_manifest};
 use crate::backend::errors::OpenError;
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions,
+    CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice,
     config::{CompressionPolicy, FilterPolicy},
 };
 use holdfast_runtime::files::sync_dir;
-use lsm_tree::{AnyTree, Memtable, SequenceNumberCounter};
-use std::{fs, io, path::Path, sync::Arc};
+use lsm_tree::{
+    AbstractTree, AnyTree, Guard, InternalValue, Memtable, ValueType, compaction::Leveled,
+};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+/// Numbers the changes in the overlay, and also ingestions and merges.
+pub(super) type SeqNo = u64;
+
+/// Small tables keep merges short, and the space that they need small.
+const TABLE_BYTES: u64 = 2 << 20;
+/// The tree cannot list more than 255 flushes that it has not merged.
+const UNMERGED_FLUSHES_MAX: usize = 200;
 /// The database's folder in that of the catalog.
 pub(crate) const FJALL_DIR: &str = "fjall";
 const CACHE_BYTES: u64 = 2 << 20;
@@ -54,9 +79,29 @@ fn open_or_create(path: &Path) -> io::Result<Database> {
         .map_err(fjall_error)
 }
 
+/// Reads the tree, and the overlay that was current at its creation.
+#[derive(Clone)]
+pub(super) struct DatabaseReader {
+    tree: AnyTree,
+    overlay: Arc<Memtable>,
+}
+
+impl DatabaseReader {
+    /// The records with this prefix, as the changes below `limit` have left them.
+    pub(super) fn records(
+        &self,
+        prefix: Vec<u8>,
+        limit: SeqNo,
+    ) -> impl Iterator<Item = io::Result<(Slice, Slice)>> {
+        let overlay = Some((Arc::clone(&self.overlay), limit));
+        let found = self.tree.prefix(prefix, limit, overlay);
+        found.map(|record| record.into_inner().map_err(io_error))
+    }
+}
+
 pub(crate) struct CatalogDatabase {
     /// All versions of the records that have changed since the last ingestion.
-    pub(crate) overlay: Arc<Memtable>,
+    overlay: Arc<Memtable>,
     keyspace: Keyspace,
     database: Database,
 }
@@ -69,9 +114,12 @@ impl CatalogDatabase {
                 // All reads are by prefix.
                 .filter_policy(FilterPolicy::disabled())
         };
+        let keyspace = database.keyspace(KEYSPACE, options).map_err(fjall_error)?;
+        let highest = keyspace.tree.get_highest_seqno().unwrap_or(0);
+        database.supervisor.seqno.fetch_max(highest + 1);
         Ok(CatalogDatabase {
             overlay: Arc::new(Memtable::new(0)),
-            keyspace: database.keyspace(KEYSPACE, options).map_err(fjall_error)?,
+            keyspace,
             database,
         })
     }
@@ -122,22 +170,80 @@ impl CatalogDatabase {
             .map_err(unreadable)
     }
 
-    /// The keyspace's tree, for reads with the overlay and for merges.
-    pub(super) fn tree(&self) -> AnyTree {
-        self.keyspace.tree.clone()
+    pub(super) fn reader(&self) -> DatabaseReader {
+        DatabaseReader {
+            tree: self.keyspace.tree.clone(),
+            overlay: Arc::clone(&self.overlay),
+        }
     }
 
-    /// Numbers the changes in the overlay, and also ingestions and merges.
-    pub(super) fn sequence(&self) -> SequenceNumberCounter {
-        self.database.supervisor.seqno.clone()
+    /// A number above those of all changes, flushes and merges so far.
+    pub(super) fn next_seqno(&self) -> SeqNo {
+        self.database.supervisor.seqno.get()
     }
 
-    /// Durably writes all of the overlay or nothing. Views keep the old overlay, and do not see the
-    /// new tables.
+    /// Adds a change to the overlay, and returns its memory. A `value` of `None` removes the record.
+    pub(crate) fn buffer(&self, key: &[u8], value: Option<&[u8]>) -> u64 {
+        let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
+        let seqno = self.database.supervisor.seqno.next();
+        let change = InternalValue::from_components(key, value.unwrap_or_default(), seqno, kind);
+        self.overlay.insert(change).0
+    }
+
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.keyspace.disk_space()
+    }
+
+    /// Whether the tables may have removed records.
+    pub(super) fn has_tombstones(&self) -> bool {
+        self.keyspace.tree.tombstone_count() > 0
+    }
+
+    /// Whether [`Self::merge_all`] must precede the next flush.
+    pub(super) fn must_merge(&self) -> bool {
+        self.keyspace.tree.l0_run_count() >= UNMERGED_FLUSHES_MAX
+    }
+
+    /// Merges some tables, if a level has too many. Keeps what a view at `oldest` can see.
+    pub(super) fn merge_some(&self, oldest: SeqNo) -> io::Result<()> {
+        let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
+        self.write(|| {
+            self.keyspace
+                .tree
+                .compact(strategy, oldest)
+                .map_err(io_error)
+        })
+    }
+
+    /// Rewrites all tables, without the records that were removed before `oldest`.
+    pub(super) fn merge_all(&self, oldest: SeqNo) -> io::Result<()> {
+        self.write(|| {
+            self.keyspace
+                .tree
+                .major_compact(TABLE_BYTES, oldest)
+                .map_err(io_error)
+        })
+    }
+
+    /// Removes the files that were replaced before `oldest`.
+    pub(super) fn remove_replaced(&self, oldest: SeqNo) -> io::Result<()> {
+        let mut versions = self.keyspace.tree.get_version_history_lock();
+        versions
+            .maintenance(self.keyspace.path(), oldest)
+            .map_err(io_error)
+    }
+
+    /// Durably writes all of the overlay or nothing. Readers keep the old overlay.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         if self.overlay.is_empty() {
             return Ok(());
         }
+        self.write(|| self.ingest())?;
+        self.overlay = Arc::new(Memtable::new(0));
+        Ok(())
+    }
+
+    fn ingest(&self) -> io::Result<()> {
         // The newest version of each key comes first.
         let mut previous = None;
         let newest = self
@@ -153,8 +259,31 @@ impl CatalogDatabase {
             };
             written.map_err(fjall_error)?;
         }
-        ingestion.finish().map_err(fjall_error)?;
-        self.overlay = Arc::new(Memtable::new(0));
-        Ok(())
+        ingestion.finish().map_err(fjall_error)
+    }
+
+    /// Runs a flush or a merge, and removes its unfinished tables if it fails. After an error for a
+    /// full disk, nothing has changed, and the call can be repeated.
+    fn write(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let path = self.keyspace.path();
+        let current = || fs::read(path.join(CURRENT_FILE));
+        let tables = || -> io::Result<BTreeSet<PathBuf>> {
+            fs::read_dir(path.join(TABLES_DIR))?
+                .map(|file| Ok(file?.path()))
+                .collect()
+        };
+        let (current_before, tables_before) = (current()?, tables()?);
+        let Err(error) = work() else {
+            return Ok(());
+        };
+        if current()? != current_before {
+            // The tree does not know its new list of tables, and would overwrite it.
+            return Err(io::Error::other(error));
+        }
+        // The tree would remove unfinished tables only at the next start.
+        tables()?
+            .difference(&tables_before)
+            .try_for_each(fs::remove_file)?;
+        Err(error)
     }
 }

@@ -6,9 +6,8 @@
 //! The data would stay on disk indefinitely. So the whole catalog is rewritten when removed
 //! commands take much space, or when a defragmentation requests it.
 
-use super::catalog::Catalog;
+use super::{catalog::Catalog, database::SeqNo};
 use crate::{RecordKind, types::TenantId};
-use lsm_tree::{AbstractTree, SeqNo};
 use std::collections::BTreeMap;
 
 /// A rewrite is due when removed commands take this much and also half of the catalog. So a rewrite
@@ -43,9 +42,10 @@ impl RemovedCommands {
         RemovedCommands {
             // The part that an earlier process has removed is unknown.
             removed_bytes: catalog.disk_bytes(),
-            opened_at: match catalog.tree.tombstone_count() {
-                0 => 0,
-                _ => catalog.next_seqno(),
+            opened_at: if catalog.database.has_tombstones() {
+                catalog.next_seqno()
+            } else {
+                0
             },
             ..RemovedCommands::default()
         }

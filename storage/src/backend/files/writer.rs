@@ -6,6 +6,7 @@ use super::{
     catalog::{Catalog, CatalogKind},
     contents::{FileEngine, StoreSpace},
     damaged_files::DamagedFiles,
+    database::SeqNo,
     directory::SegmentFile,
     removed_commands::RemovedCommands,
     segment::{self, Segment, SegmentId},
@@ -21,7 +22,6 @@ use crate::{
     disk::{DiskSpace, Purpose, is_disk_full, space_at},
     types::{LogPosition, Revision, TenantId},
 };
-use lsm_tree::SeqNo;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
