@@ -79,10 +79,11 @@ impl Deployment {
     pub(crate) fn start(program: &Program, flags: &[String]) -> Result<Self> {
         let (options, quota_bytes) = if program.is_etcd {
             // The gateway is a client of its own member. Paths begin at the cluster's folder.
+            // etcd 3.4 lacks these settings, and would refuse them as flags.
             let options = ClusterOptions::etcd()
                 .tls()
-                .flag("--client-cert-file=clients/client-anyone.crt")
-                .flag("--client-key-file=clients/client-anyone.key");
+                .env("ETCD_CLIENT_CERT_FILE", "clients/client-anyone.crt")
+                .env("ETCD_CLIENT_KEY_FILE", "clients/client-anyone.key");
             (options, ETCD_QUOTA_BYTES)
         } else if program.is_unencrypted {
             (
