@@ -219,5 +219,6 @@ fn add_later_leases(
         });
         earlier.leases.push((id, record));
     }
+    earlier.leases.sort_by_key(|(id, _)| id.to_be_bytes());
     Ok(unknown)
 }
