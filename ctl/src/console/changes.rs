@@ -1,6 +1,6 @@
 //! A watch of several ranges that notices a hung member, and resumes on another one.
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
 use futures::{StreamExt, stream};
 use holdfast_client::{Retry, status::is_member_failure, status_of_cancel_reason};
@@ -31,7 +31,9 @@ pub(crate) enum Interruption {
 
 impl From<Status> for Interruption {
     fn from(status: Status) -> Self {
-        if is_member_failure(&status) {
+        if status.source().is_some() {
+            Self::MemberFailed("The connection to the member has failed.".into())
+        } else if is_member_failure(&status) {
             Self::MemberFailed(status.into())
         } else {
             Self::Ended(status.into())
@@ -103,8 +105,8 @@ impl Changes {
         let interruption = match timeout(SILENCE_MAX, responses.message()).await {
             Ok(Ok(Some(response))) if !response.canceled => return Ok(self.new_events(response)),
             Ok(Ok(Some(cancel))) => Interruption::Ended(match cancel.compact_revision {
-                0 => Status::aborted(&cancel.cancel_reason).into(),
-                _ => "The changes that it had yet to show are compacted.".into(),
+                0 => status_of_cancel_reason(&cancel.cancel_reason).into(),
+                _ => "It may have missed changes, which are compacted now.".into(),
             }),
             Ok(Ok(None)) => Interruption::MemberFailed("The member has closed it.".into()),
             Ok(Err(status)) => status.into(),

@@ -13,10 +13,10 @@ use crate::console::{
     value::{HEX_LINE_BYTES, MAX_FORMATTED_BYTES, as_text, hex_line},
 };
 
-/// After this time, the differences are correct but not minimal.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(30);
+/// After this time, the remaining lines count as replaced. Tests must not depend on their speed.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 /// Lines of each value that are compared, from the first difference on.
-const MAX_COMPARED_LINES: usize = 2_000;
+const MAX_COMPARED_LINES: usize = 50_000;
 const MAX_SHOWN_LINES: usize = 200;
 const CONTEXT_LINES: usize = 3;
 /// Longer lines are divided, so that the changed part of one is shown.
@@ -54,8 +54,8 @@ fn lines(text: &str) -> impl Iterator<Item = &[u8]> + Clone {
 
 /// The edits that turn `old` into `new`. `similar::capture_diff` selects its algorithm at run time,
 /// so all six would be compiled.
-fn operations(old: &[&[u8]], new: &[&[u8]]) -> Vec<DiffOp> {
-    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+fn operations(old: &[&[u8]], new: &[&[u8]], deadline: Instant) -> Vec<DiffOp> {
+    let deadline = Some(deadline);
     let mut hook = Compact::new(Replace::new(Capture::new()), old, new);
     let Ok(()) = myers::diff_deadline(&mut hook, old, 0..old.len(), new, 0..new.len(), deadline);
     hook.into_inner().into_inner().into_ops()
@@ -83,11 +83,15 @@ fn compare<'a>(
     let old = Vec::from_iter(old.take(old_count.min(MAX_COMPARED_LINES)));
     let new = Vec::from_iter(new.take(new_count.min(MAX_COMPARED_LINES)));
     let mut is_truncated = old_count.max(new_count) > MAX_COMPARED_LINES;
-    let mut operations = operations(&old, &new);
+    let deadline = Instant::now() + DIFF_TIMEOUT;
+    let mut operations = operations(&old, &new, deadline);
+    let mut is_inexact = Instant::now() > deadline;
     // The lines after the last equal ones may differ only because of the cut.
     let is_equal = |it: &DiffOp| matches!(it, DiffOp::Equal { .. });
     if is_truncated && let Some(last @ 1..) = operations.iter().rposition(is_equal) {
         operations.truncate(last + 1);
+    } else {
+        is_inexact |= is_truncated && !old.is_empty() && !new.is_empty();
     }
     let mut shown = Vec::new();
     for group in group_diff_ops(operations, CONTEXT_LINES) {
@@ -113,6 +117,9 @@ fn compare<'a>(
         pre.diff tabindex="0" role="region" aria-label="Differences" {
             @for line in &shown { (line) }
         }
+        @if is_inexact {
+            (note("The values differ too much for an exact comparison. Marked lines may be in both."))
+        }
         @if is_truncated {
             (note("Only the first differences are shown. Download both values to compare them."))
         }
@@ -125,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_cut_of_a_long_value_is_not_shown_as_a_change() {
-        let old = String::from_iter((0..5_000).map(|number| format!("line {number}\n")));
+        let old = String::from_iter((0..60_000).map(|number| format!("line {number}\n")));
         let changes = |new: &str| {
             let page = show(old.as_bytes(), new.as_bytes()).into_string();
             let is_partial = page.contains("Only the first differences");
@@ -138,8 +145,10 @@ mod tests {
         assert_eq!(changes(&format!("new\n{old}")), (1, 0, false));
         assert_eq!(changes(&old.replace("line 7\n", "")), (0, 1, false));
         assert_eq!(changes(&format!("new\n{old}last")), (1, 0, true));
+        let far_apart = format!("new\n{}", old.replace("line 9000\n", ""));
+        assert_eq!(changes(&far_apart), (1, 1, false));
         assert_eq!(
-            changes(&("new\n".repeat(3_000) + &old)),
+            changes(&("new\n".repeat(51_000) + &old)),
             (MAX_SHOWN_LINES, 0, true)
         );
     }

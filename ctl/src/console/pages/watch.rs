@@ -114,7 +114,8 @@ async fn open(context: Context) -> Result<Watch, Problem> {
     let mut spans = context.rights().await?.readable_in(&range);
     let state = match spans.len() {
         0 => return Err("Your user is not permitted to read these keys.".into()),
-        1..=MAX_RANGES => "Watching.",
+        1 if spans[0] == range => "Watching.",
+        1..=MAX_RANGES => "Watching. It covers only the keys that you could read when it began.",
         _ => "Watching the first 100 of your ranges.",
     };
     spans.truncate(MAX_RANGES);
