@@ -47,10 +47,10 @@ pub(crate) fn read(
     let by_name = by_name();
     let mut variables = Variables::default();
     for (name, value) in environment {
-        let Some(name) = name
-            .to_str()
-            .filter(|name| name.starts_with("ETCD_") || name.starts_with("HOLDFAST_"))
-        else {
+        let is_ours = |name: &&str| {
+            name.starts_with("ETCD_") || name.to_ascii_uppercase().starts_with("HOLDFAST_")
+        };
+        let Some(name) = name.to_str().filter(is_ours) else {
             continue;
         };
         if value.is_empty() {
@@ -78,8 +78,13 @@ pub(crate) fn apply(variables: Variables, settings: &mut Settings) -> Result<(),
     let by_name = by_name();
     for name in variables.unknown {
         let intended = with_other_prefix(&name).filter(|other| by_name.contains_key(other));
-        let nearest = intended
-            .unwrap_or_else(|| nearest(&name, by_name.keys().map(String::as_str)).to_owned());
+        let nearest = intended.unwrap_or_else(|| {
+            nearest(
+                &name.to_ascii_uppercase(),
+                by_name.keys().map(String::as_str),
+            )
+            .to_owned()
+        });
         let name = name.escape_debug();
         settings.add_notice(format!("the environment variable {name} is not a setting and was ignored; the nearest known one is {nearest}"));
     }
