@@ -208,7 +208,8 @@ pub fn warnings(sample: &Sample, own: &[Certificate], is_auth_off: bool) -> Vec<
 /// Whether the leader has `--backup-url`, but knows no complete backup.
 pub fn is_backup_pending(sample: &Sample) -> bool {
     let mut problems = sample.of_leader().into_iter().flat_map(|it| &it.problems);
-    problems.any(|problem| problem.is_any_of(&[ProblemKind::BackupUnknown]))
+    backup_age_seconds(sample).is_none()
+        && problems.any(|it| it.is_any_of(&[ProblemKind::BackupUnknown, ProblemKind::BackupOld]))
 }
 
 /// Warns if the leader makes no backups, although a member's report shows that they are expected.
@@ -390,6 +391,10 @@ fn reported(sample: &Sample) -> Vec<Warning> {
     let mut all: Vec<_> = alarms.collect();
     for member in &sample.members {
         let errors = member.status.iter().flat_map(|status| &status.errors);
+        let own = member.health.iter().flat_map(|health| &health.problems);
+        let problems = own.chain(member.platform().into_iter().flat_map(|all| &all.problems));
+        let shown = Vec::from_iter(problems.flat_map(|problem| &problem.status_errors));
+        let errors = errors.filter(|error| !shown.contains(error));
         for error in errors.filter(|e| !e.contains("alarm:") && !e.ends_with("no leader")) {
             all.push(warning(
                 format!("Member {} reports: {}", member.name, escape::message(error)),

@@ -479,6 +479,11 @@ impl Member {
         self.health.as_ref().ok()?.platform.as_ref()
     }
 
+    /// Whether it has sent its status, or refused the user.
+    pub fn has_answered(&self) -> bool {
+        self.status.is_ok() || self.refuses_user
+    }
+
     pub(crate) fn is_etcd(&self) -> bool {
         self.health.as_ref().is_ok_and(|it| it.tenant.is_empty())
     }

@@ -23,6 +23,9 @@ use std::sync::{Arc, LazyLock};
 /// After this time, the report reminds of an upgrade that is not finalized.
 const UPGRADE_REMINDER_SECS: u64 = 7 * 86_400;
 
+/// An error in etcd's status.
+pub(crate) const DISK_LOW_ERROR: &str = "etcdserver: this member's disk is nearly full";
+
 /// A random ID of this process. Unlike the member ID, it differs between servers that run on copies
 /// of one data directory.
 pub(crate) static PROCESS_ID: LazyLock<u64> = LazyLock::new(rand::random);
@@ -32,7 +35,7 @@ pub(crate) fn problem(kind: Kind, summary: &str, is_present: bool) -> pb::Health
         kind: kind.name().to_owned(),
         summary: summary.to_owned(),
         count: is_present.into(),
-        tenants: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -249,7 +252,7 @@ fn overdue_certificates(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthPr
     )
 }
 
-fn expiring_cas(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
+pub(crate) fn expiring_cas(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     let registry = node.state.tenants.registry();
     let soon = unix_now().saturating_add(NOTICE_SECS);
     let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
@@ -419,12 +422,15 @@ pub(crate) fn sickness(node: &Node) -> [pb::HealthProblem; 3] {
 
 pub(crate) fn disk_low(node: &Node) -> pb::HealthProblem {
     let summary = format!("A disk of member {} is nearly full", node.config.name);
-    problem(Kind::DiskLow, &summary, node.store.disks.is_low())
+    pb::HealthProblem {
+        status_errors: vec![DISK_LOW_ERROR.to_owned()],
+        ..problem(Kind::DiskLow, &summary, node.store.disks.is_low())
+    }
 }
 
 /// This member's certificates and revocation lists that are about to expire. The earlier warnings
 /// are among the errors of etcd's status.
-fn urgent_expiries(node: &Node) -> [pb::HealthProblem; 3] {
+pub(crate) fn urgent_expiries(node: &Node) -> [pb::HealthProblem; 3] {
     let found = node.cluster.findings.lock().urgent_expiries.clone();
     [
         (Kind::ServerCertificateExpires, "The server certificate"),
@@ -439,7 +445,10 @@ fn urgent_expiries(node: &Node) -> [pb::HealthProblem; 3] {
             node.config.name,
             until.as_deref().unwrap_or_default()
         );
-        problem(kind, &summary, until.is_some())
+        pb::HealthProblem {
+            status_errors: node.cluster.expiry_warnings.lock().clone(),
+            ..problem(kind, &summary, until.is_some())
+        }
     })
 }
 
@@ -540,7 +549,8 @@ fn leader_problems(node: &Node) -> [pb::HealthProblem; 5] {
             // Without a timeline, a follower knows that no leader has begun a backup.
             (leads || !node.state.tenants.has_timeline())
                 && node.config.backup.is_some()
-                && findings.backup_age.is_none(),
+                && findings.backup_age.is_none()
+                && !(leads && findings.backup_failure.is_some()),
         ),
         failed(
             Kind::BackupUnreadable,

@@ -348,3 +348,31 @@ async fn damaged_blocks_of_a_follower_are_repaired_and_do_not_stop_the_tenant() 
     raw.put(put("still", "writable")).await.unwrap();
     repaired(&cluster, follower, 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_is_a_warning_above_90_percent_and_critical_only_for_its_tenant_above_95() {
+    holdfast_only!();
+    let cluster = Cluster::start(1, ClusterOptions::new().steady().idle_neighbour());
+    let neighbour = cluster.client(Tenant::Neighbour, 0, "root");
+    neighbour.put(put("k", &"x".repeat(30_000))).await.unwrap();
+    let used = neighbour.status().await.unwrap().db_size;
+    let platform = |line: &str| ctl(&cluster, Tenant::Default, line);
+    for (percent, own_exit, own_text) in [(85, 0, "Healthy"), (92, 8, "90 %"), (97, 1, "95 %")] {
+        let limit = format!(
+            "tenant update neighbour --limit bytes={}",
+            used * 100 / percent
+        );
+        check(platform(&limit), 0, &[]);
+        check(
+            ctl(&cluster, Tenant::Neighbour, "status"),
+            own_exit,
+            &[own_text],
+        );
+        let (exit, text) = platform("status");
+        let is_shown = text.contains("Over 90 % of the quota is used in tenant neighbour");
+        assert!(exit != 1 && is_shown == (percent > 90), "{text}");
+        let series = r#"holdfast_health_problems{kind="near_quota",tenant="neighbour"} 1"#;
+        let page = cluster.page(0, "/metrics").await.unwrap();
+        assert_eq!(page.body().contains(series), is_shown);
+    }
+}

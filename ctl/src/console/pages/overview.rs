@@ -65,11 +65,12 @@ fn verdict(sample: &Sample, warnings: &[Warning]) -> Markup {
         Severity::Warning => "warn",
         Severity::Critical => "bad",
     };
+    let answering = sample.members.iter().filter(|it| it.has_answered()).count();
     html! {
         section.verdict.(class) {
             h2 #verdict { (health::verdict(warnings)) }
             p.muted {
-                "Members that answer: " (sample.statuses().count()) " of " (sample.members.len())
+                "Members that answer: " (answering) " of " (sample.members.len())
                 "."
                 @for (name, text) in health::facts(sample) { " " (name) ": " (text) "." }
             }
@@ -176,7 +177,11 @@ fn quota(history: &History, sample: &Sample) -> Markup {
         ),
     };
     let figure = format!("{} of {}", format::bytes(size), format::bytes(quota));
-    let content = html! { (html::bar(size / quota)) p.muted { (forecast) } };
+    let is_sum = sample.platform().is_some_and(|all| all.tenants > 1);
+    let content = html! {
+        (html::bar(size / quota))
+        p.muted { @if is_sum { "This is the sum of all tenants. " } (forecast) }
+    };
     tile("Quota", &figure, &content)
 }
 

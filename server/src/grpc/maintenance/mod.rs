@@ -128,7 +128,7 @@ impl<'a> MaintenanceService<'a> {
             errors.push("etcdserver: no space left on the log's disk".to_owned());
         }
         if node.store.disks.is_low() {
-            errors.push("etcdserver: this member's disk is nearly full".to_owned());
+            errors.push(crate::monitoring::health_report::DISK_LOW_ERROR.to_owned());
         }
         errors.extend(node.cluster.expiry_warnings.lock().iter().cloned());
         // Other tenants than `default` get their revision, because the log's index would reveal
