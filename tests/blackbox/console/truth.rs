@@ -37,6 +37,8 @@ async fn a_watch_reports_a_hung_or_dead_member_and_resumes_without_a_gap() {
     let mut wait_for = |text: &str| {
         let found = lines
             .by_ref()
+            // A quiet watch sends these in two minutes.
+            .take(240)
             .inspect(|line| all += line)
             .find(|line| line.contains(text));
         assert!(found.is_some(), "{text} is not in {all}");
@@ -95,8 +97,9 @@ async fn the_platform_sees_that_other_tenants_have_denials() {
     let stranger = cluster.raw(0).with_token("garbage");
     stranger.put(wire::put("k", "")).await.unwrap_err();
     let console = Console::with_certificate(&cluster, Tenant::Default, "root");
-    let page = console.sign_in().get("activity");
-    assert!(page.contains("since the members started: 1."), "{page}");
+    let (session, text) = (console.sign_in(), "since the members started: 1.");
+    let sampled = async || session.get("activity").contains(text).then_some(());
+    eventually(PATIENCE, text, sampled).await;
 }
 
 #[tokio::test]
