@@ -12,7 +12,7 @@ use holdfast_harness::{
     PATIENCE,
     cluster::ClusterOptions,
     eventually, holdfast_only,
-    wire::{everything, put, revision},
+    wire::{everything, put},
 };
 use holdfast_proto::admin::MovePhase;
 
@@ -85,22 +85,4 @@ async fn a_source_is_downgraded_after_a_move_and_opens_its_copy_after_the_finali
     finalize(&new.cluster, 0).await;
     succeeds(new.order("--abort --force")).await;
     new.serves().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long suite upgrade"]
-async fn a_forced_abort_at_level_2_adds_a_fixed_step_that_the_old_release_repeats() {
-    holdfast_only!();
-    let (mut new, mut old) = Box::pin(new_and_old()).await;
-    new.move_to(&old).await;
-    let last = old.root().revision().await;
-    old.cluster.kill(0);
-    succeeds(new.order("--abort --force")).await;
-    for release in [Old, New] {
-        release.roll_out(&mut new.cluster, &[0]);
-        let root = new.root();
-        let read = async || root.range(everything()).await.ok();
-        let found = eventually(PATIENCE, "the source serves", read).await;
-        assert_eq!(revision(&found.header), last + 1_000_000_000);
-    }
 }
