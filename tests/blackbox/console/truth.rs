@@ -94,8 +94,8 @@ async fn after_a_changed_password_the_overview_blames_the_login_and_no_member() 
 async fn the_platform_sees_that_other_tenants_have_denials() {
     let cluster = Cluster::start(1, ClusterOptions::new().steady().idle_neighbour());
     cluster.enable_auth(&[]).await;
-    let stranger = cluster.raw(0).with_token("garbage");
-    stranger.put(wire::put("k", "")).await.unwrap_err();
+    let refused = cluster.raw(0).with_token("garbage");
+    refused.put(wire::put("k", "")).await.unwrap_err();
     let console = Console::with_certificate(&cluster, Tenant::Default, "root");
     let (session, text) = (console.sign_in(), "since the members started: 1.");
     let sampled = async || session.get("activity").contains(text).then_some(());
