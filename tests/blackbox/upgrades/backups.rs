@@ -47,7 +47,10 @@ impl Backups {
             let offset = format!("{} seconds", 1 - started_at.elapsed().as_secs() as i64 / 2);
             let date = outcome(Command::new("date").args(["-ud", &offset, "+%FT%TZ"])).unwrap();
             let verify = format!("backup verify {} --at={}", self.archive(), date.trim());
-            release.run(&verify).ok().map(|_| date.trim().to_owned())
+            let verified = release
+                .run(&verify)
+                .inspect_err(|error| eprintln!("{error}"));
+            verified.ok().map(|_| date.trim().to_owned())
         })
         .await
     }

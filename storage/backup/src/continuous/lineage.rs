@@ -11,12 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 
 impl Manifest {
-    /// When its timeline began, in milliseconds since the epoch.
+    /// When its timeline began, in milliseconds since the epoch. If that is not recorded, it is the
+    /// time of the oldest checkpoint. The first period is the last resort, because it begins with
+    /// the process of a member, which may have followed another leader for long.
     pub fn began_ms(&self) -> u64 {
-        match (self.began_ms, self.periods.first()) {
-            (0, Some(first)) => unix_ms(first.from),
-            (recorded, _) => recorded,
+        if self.began_ms != 0 {
+            return self.began_ms;
         }
+        let first_checkpoint = self.milestones.first().map(|it| it.time);
+        let first_period = self.periods.first().map(|it| it.from);
+        first_checkpoint.or(first_period).map_or(0, unix_ms)
     }
 
     /// The time up to which its history is that of its parent, in milliseconds since the epoch.
@@ -113,5 +117,31 @@ impl Lineage {
             quiet_ms.checked_sub(now_ms.checked_sub(parent.end_ms())?)
         });
         left.max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::continuous::clock::Period;
+    use crate::continuous::manifest::Milestone;
+
+    /// A timeline without a record of its fork, from a process that has run since 10 s.
+    fn written(from: u64, to: u64) -> Manifest {
+        Manifest {
+            periods: vec![Period { from: 10_000, to }],
+            milestones: vec![Milestone {
+                number: 1,
+                time: from,
+            }],
+            ..Manifest::default()
+        }
+    }
+
+    #[test]
+    fn a_timeline_that_a_former_follower_began_after_the_end_of_its_parent_continues_it() {
+        let parent = written(10_000, 60_000);
+        assert!(!written(61_000, 90_000).is_parallel_to(&parent));
+        assert!(written(50_000, 90_000).is_parallel_to(&parent));
     }
 }
