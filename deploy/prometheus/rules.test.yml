@@ -1316,7 +1316,7 @@ tests:
         values: '2x70'
       - series: >-
           holdfast_revocation_list_next_update_seconds{job="holdfast", instance="n1", of="members"}
-        values: '40000x70'
+        values: '0x70'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="server_certificate_expires"}'
         values: '1x70'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="peer_certificate_expires"}'
@@ -1352,7 +1352,7 @@ tests:
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateexpires
           - exp_labels: {severity: critical, cause: revocation_list, job: holdfast, instance: n1, of: members}
             exp_annotations:
-              summary: The revocation list for members on n1 expires in 10 hours.
+              summary: The revocation list for members on n1 has expired.
               description: >-
                 Profile strict refuses all certificates of a CA whose list expired seven days ago.
                 Replace the file, which the member loads without a restart.

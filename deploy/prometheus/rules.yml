@@ -648,9 +648,7 @@ groups:
             The log of the leader has the error.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupfails
       - alert: HoldfastBackupFails
-        expr: |
-          max by (job) (holdfast_health_problems{job="holdfast", kind="backup_not_verified"}) > 0
-          or max by (job) (holdfast_backup_verified_age_seconds{job="holdfast"}) == +Inf
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="backup_not_verified"}) > 0
         for: 1h
         labels: {severity: warning, cause: not_verified}
         annotations:
@@ -726,10 +724,7 @@ groups:
         for: 30m
         labels: {severity: critical, cause: revocation_list}
         annotations:
-          summary: >-
-            The revocation list for {{ $labels.of }} on {{ $labels.instance }}
-            {{ if gt $value 0.0 }}expires in {{ $value | printf "%.0f" }} hours{{ else }}has
-            expired{{ end }}.
+          summary: 'The revocation list for {{ $labels.of }} on {{ $labels.instance }} has expired.'
           description: >-
             Profile strict refuses all certificates of a CA whose list expired seven days ago.
             Replace the file, which the member loads without a restart.

@@ -114,7 +114,7 @@ kinds! {
     ServerCertificateExpires "server_certificate_expires": Critical;
     /// So is a certificate or CA for members.
     PeerCertificateExpires "peer_certificate_expires": Critical;
-    /// A revocation list is due for replacement within a day.
+    /// A revocation list has expired.
     RevocationListExpires "revocation_list_expires": Critical;
     /// The member cannot load changed files.
     ReloadFails "reload_fails": Warning;

@@ -98,6 +98,7 @@ impl Member for ThisMember {
         );
         (findings.backup_age, findings.backup_failure) = (health.age, health.failure);
         findings.backup_verified_age = health.verified_age;
+        findings.is_backup_verification_overdue = health.is_verification_overdue;
         findings.backup_verification_failure = health.verification_failure;
         findings.is_backup_renewal_overdue = health.is_renewal_overdue;
     }

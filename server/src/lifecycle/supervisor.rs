@@ -216,7 +216,7 @@ impl Supervisor<'_> {
         cluster.findings.lock().urgent_expiries = urgent;
         let mut reported = cluster.expiry_warnings.lock();
         for warning in current.iter().filter(|warning| !reported.contains(warning)) {
-            tracing::warn!("{warning}");
+            tracing::warn!("{}", warning.text);
         }
         *reported = current;
     }

@@ -445,8 +445,10 @@ pub(crate) fn urgent_expiries(node: &Node) -> [pb::HealthProblem; 3] {
             node.config.name,
             until.as_deref().unwrap_or_default()
         );
+        let warnings = node.cluster.expiry_warnings.lock();
+        let repeated = warnings.iter().filter(|it| it.problem == Some(kind));
         pb::HealthProblem {
-            status_errors: node.cluster.expiry_warnings.lock().clone(),
+            status_errors: repeated.map(|it| it.text.clone()).collect(),
             ..problem(kind, &summary, until.is_some())
         }
     })
@@ -465,14 +467,16 @@ fn backup_ages(node: &Node) -> [pb::HealthProblem; 2] {
             findings.backup_failure.is_some(),
         ),
     };
-    let verified_age = findings.backup_verified_age.unwrap_or_default();
-    let hours = verified_age.as_secs() / 3_600;
+    let verification = match findings.backup_verified_age {
+        Some(age) => format!("was last verified {} hours ago", age.as_secs() / 3_600),
+        None => "was never verified".to_owned(),
+    };
     [
         problem(Kind::BackupOld, &summary, leads && is_old),
         problem(
             Kind::BackupNotVerified,
-            &format!("The backup was last verified {hours} hours ago"),
-            leads && verified_age > BackupHealth::VERIFIED_AGE_MAX,
+            &format!("The backup {verification}"),
+            leads && findings.is_backup_verification_overdue,
         ),
     ]
 }

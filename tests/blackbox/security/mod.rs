@@ -6,6 +6,8 @@ mod audit;
 mod audit_files;
 mod damaged_secrets;
 #[cfg(feature = "all")]
+mod expiries;
+#[cfg(feature = "all")]
 mod http;
 #[cfg(feature = "all")]
 mod identity;

@@ -40,6 +40,7 @@ pub use publish::{PublishError, publish};
 pub use readiness::{awaits_promotion, not_ready_reason};
 pub use removals::remove_forced_members;
 pub use repair::repair_tenants;
+pub use state::ExpiryWarning;
 pub use upgrade::FinalizeError;
 pub use verification::watch_for_corruption;
 

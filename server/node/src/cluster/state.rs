@@ -7,6 +7,7 @@ use holdfast_certs::PeerTls;
 use holdfast_peer::health::Verdict;
 use holdfast_peer::{PeerAddress, PeerNet};
 use holdfast_proto::peer::SettingDigest;
+use holdfast_proto::problem::ProblemKind;
 use holdfast_state::{CopyState, MachineOptions, Membership};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
@@ -42,7 +43,7 @@ pub struct Cluster {
     /// The member that was started with `--force-new-cluster` and removed this one.
     pub force_removed_by: OnceLock<String>,
     /// Warnings about expired or soon expiring certificates.
-    pub expiry_warnings: Mutex<Vec<String>>,
+    pub expiry_warnings: Mutex<Vec<ExpiryWarning>>,
     /// The results of verifications and backups.
     pub findings: Mutex<HealthFindings>,
     /// The tenants in quarantine on this member. A poll updates it shortly after each change.
@@ -172,15 +173,26 @@ pub struct HealthFindings {
     pub backup_failure: Option<String>,
     /// Each tenant's backup was verified within this time.
     pub backup_verified_age: Option<Duration>,
+    /// Whether a tenant's backup has waited too long for a verification.
+    pub is_backup_verification_overdue: bool,
     /// Why the last verification of a tenant's backup has failed.
     pub backup_verification_failure: Option<String>,
     /// Whether the newest backup needs objects that are older than the documented bound.
     pub is_backup_renewal_overdue: bool,
     /// This member's TLS files that are about to expire, each with its end.
-    pub urgent_expiries: Vec<(holdfast_proto::problem::ProblemKind, std::time::SystemTime)>,
+    pub urgent_expiries: Vec<(ProblemKind, std::time::SystemTime)>,
     /// The problems that moves have left behind, each with the time of its last confirmation.
     pub moves: BTreeMap<TenantId, (holdfast_replica::moves::MoveProblem, Instant)>,
     /// The number of verification steps that this member was asked for. Shows whether the leader
     /// still continues.
     pub(super) verification_steps: u64,
+}
+
+/// An error in etcd's status about a certificate or a revocation list.
+#[derive(PartialEq, Eq)]
+pub struct ExpiryWarning {
+    /// The error.
+    pub text: String,
+    /// The problem of the health report that says the same, once the expiry is urgent.
+    pub problem: Option<ProblemKind>,
 }

@@ -127,10 +127,11 @@ impl<'a> AdminService<'a> {
         // The platform's report has these for all tenants.
         if !may_monitor_platform {
             let own = std::slice::from_ref(&self.connection.tenant);
-            // etcd's status shows the quota, the disk's state and these expiries to every user, too.
+            // etcd's status shows the quota, the disk's state and this expiry to every user, too.
             problems.extend(health_report::quotas(own, self.tenant.id));
             problems.push(health_report::disk_low(&node));
-            problems.extend(health_report::urgent_expiries(&node));
+            let [server_certificate, ..] = health_report::urgent_expiries(&node);
+            problems.push(server_certificate);
             if may_monitor_tenant {
                 problems.push(health_report::expiring_cas(&node, own));
                 problems.extend(health_report::near_limits(&node, own));

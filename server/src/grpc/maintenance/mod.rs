@@ -130,7 +130,13 @@ impl<'a> MaintenanceService<'a> {
         if node.store.disks.is_low() {
             errors.push(crate::monitoring::health_report::DISK_LOW_ERROR.to_owned());
         }
-        errors.extend(node.cluster.expiry_warnings.lock().iter().cloned());
+        errors.extend(
+            node.cluster
+                .expiry_warnings
+                .lock()
+                .iter()
+                .map(|it| it.text.clone()),
+        );
         // Other tenants than `default` get their revision, because the log's index would reveal
         // how much their neighbours write.
         let (committed, applied) = match self.tenant.id {

@@ -8,6 +8,7 @@ use holdfast_certs::{
     TlsVersion, utc,
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
+use holdfast_node::cluster::ExpiryWarning;
 use holdfast_proto::problem::ProblemKind;
 use parking_lot::Mutex;
 use std::path::PathBuf;
@@ -284,33 +285,42 @@ pub(crate) fn warn_of_crl_expiry(of: &'static str, report: &TlsLoadReport) {
 pub(crate) fn expiry_warnings(
     clients: Option<&ListenerTls>,
     members: Option<&PeerTls>,
-) -> Vec<String> {
+) -> Vec<ExpiryWarning> {
     let now = SystemTime::now();
     let mut warnings = Vec::new();
     if let Some(clients) = clients {
         let report = clients.tls.report();
         if now + report.notice > report.not_after {
             let until = utc(report.not_after);
-            warnings.push(format!(
-                "the server certificate for clients expires on {until}"
-            ));
+            warnings.push(ExpiryWarning {
+                text: format!("the server certificate for clients expires on {until}"),
+                problem: Some(ProblemKind::ServerCertificateExpires),
+            });
         }
         let crl_expiry = clients.tls.next_change(now);
         if let Some(end) = crl_expiry.filter(|end| now + CRL_WARNING_PERIOD > *end) {
             let from = utc(end);
-            warnings.push(format!(
-                "client certificates are rejected from {from} on, unless the certificate revocation list is replaced"
-            ));
+            warnings.push(ExpiryWarning {
+                text: format!(
+                    "client certificates are rejected from {from} on, unless the certificate revocation list is replaced"
+                ),
+                problem: None,
+            });
         }
     }
     if let Some(members) = members {
-        warnings.extend(members.listener().expiry_warnings(now));
+        let texts = members.listener().expiry_warnings(now).into_iter();
+        warnings.extend(texts.map(|text| ExpiryWarning {
+            text,
+            problem: None,
+        }));
     }
     warnings
 }
 
 /// The certificates and revocation lists whose end is critical. For a certificate, that is the
-/// second half of the period in which [`expiry_warnings`] names it: at most 7 days.
+/// second half of the period in which [`expiry_warnings`] names it: at most 7 days. A list is
+/// critical once it has expired, because many are valid for only a day, and a grace period follows.
 pub(crate) fn urgent_expiries(
     clients: Option<&ListenerTls>,
     members: Option<&PeerTls>,
@@ -341,7 +351,7 @@ pub(crate) fn urgent_expiries(
         check(
             ProblemKind::RevocationListExpires,
             report.crl_next_update,
-            CRL_WARNING_PERIOD,
+            Duration::ZERO,
         );
     }
     all

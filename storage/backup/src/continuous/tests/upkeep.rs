@@ -1,6 +1,6 @@
 //! Renewals, verifications, and refused deletions.
 
-use super::{ACME, UID, backed_up, chains, revision_at, write};
+use super::{ACME, UID, World, backed_up, chains, revision_at, write};
 use crate::continuous::Target;
 use crate::continuous::fetch::BATCH_BYTES;
 use crate::continuous::manifest::timeline_name;
@@ -59,6 +59,20 @@ async fn all_tenants_are_verified_even_if_each_leader_verifies_only_one_batch() 
         }
         let health = world.uploader().0.health().unwrap();
         assert_eq!(health.verified_age, Some(Duration::from_millis(age_ms)));
+    }
+}
+
+#[tokio::test]
+async fn a_backup_that_was_never_verified_is_overdue_after_a_day() {
+    let mut world = World::new(None, "5a".repeat(32));
+    world.upkeep_steps = 0;
+    for (hours, is_overdue) in [(0, false), (23, false), (2, true)] {
+        world.advance_by(hours * 3_600_000);
+        world.round().await;
+        world.round().await;
+        let health = world.uploader().0.health().unwrap();
+        assert_eq!(health.verified_age, None);
+        assert_eq!(health.is_verification_overdue, is_overdue, "{hours}");
     }
 }
 

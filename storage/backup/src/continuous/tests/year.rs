@@ -199,18 +199,15 @@ impl Year {
         // If the leader has no `--backup-url`, only followers have these metrics.
         let health = health.filter(|_| self.fault != Some(Fault::LeaderWithoutUrl));
         BackupMetrics::new(&registry).report(health.as_ref());
-        let [age, verified_age] = registry
-            .gauge_values([
-                "holdfast_backup_age_seconds",
-                "holdfast_backup_verified_age_seconds",
-            ])
+        let [age] = registry
+            .gauge_values(["holdfast_backup_age_seconds"])
             .map(|values| values[0]);
         let conditions = [
             ("stopped", age.is_nan()),
             ("old", age > BackupHealth::AGE_MAX.as_secs_f64()),
             (
                 "not_verified",
-                verified_age > BackupHealth::VERIFIED_AGE_MAX.as_secs_f64(),
+                health.as_ref().is_some_and(|it| it.is_verification_overdue),
             ),
             (
                 "not_renewed",

@@ -92,6 +92,9 @@ pub struct BackupHealth {
     pub failure: Option<String>,
     /// Each tenant's backup was verified within this time. `None` if one never was.
     pub verified_age: Option<Duration>,
+    /// Whether a tenant's backup has waited for a verification for over a day, since the last one
+    /// or since its first full backup.
+    pub is_verification_overdue: bool,
     /// Why the last verification of a tenant has failed, until one succeeds.
     pub verification_failure: Option<String>,
     /// Whether the newest backup needs objects that are older than the documented bound.
@@ -101,14 +104,15 @@ pub struct BackupHealth {
 impl BackupHealth {
     /// Uploads take seconds. A backup with a greater [`Self::age`] has failed many times.
     pub const AGE_MAX: Duration = Duration::from_mins(15);
-    /// A greater [`Self::verified_age`] is a problem.
-    pub const VERIFIED_AGE_MAX: Duration = Duration::from_hours(24);
+    const UNVERIFIED_AGE_MAX: Duration = Duration::from_hours(24);
 }
 
 /// The results of verifications.
 struct VerificationStatus {
     /// The oldest of the tenants' last successes, in milliseconds since the epoch.
     at_ms: Option<u64>,
+    /// The same, but a tenant that was never verified counts from its first full backup.
+    unverified_since_ms: Option<u64>,
     failure: Option<String>,
 }
 
@@ -242,6 +246,7 @@ impl Uploader {
         let upkeep = upkeep.as_ref().filter(|upkeep| upkeep.term == term);
         let age_of = |at_ms: u64| Duration::from_millis(self.member.time_ms().abs_diff(at_ms));
         let chain_age = upkeep.and_then(|it| it.oldest_chain_ms).map(age_of);
+        let unverified_since_ms = upkeep.and_then(|it| it.verified.unverified_since_ms);
         Some(BackupHealth {
             age: complete_at.map(|at| Duration::from_millis(now.abs_diff(at))),
             failure: failure
@@ -249,6 +254,8 @@ impl Uploader {
                 .map(|(_, error)| error.clone())
                 .or_else(|| self.cleanup_failure.lock().clone()),
             verified_age: upkeep.and_then(|it| it.verified.at_ms).map(age_of),
+            is_verification_overdue: unverified_since_ms.map(age_of)
+                > Some(BackupHealth::UNVERIFIED_AGE_MAX),
             verification_failure: upkeep.and_then(|it| it.verified.failure.clone()),
             is_renewal_overdue: chain_age
                 > Some(self.options.full_interval * CHAIN_AGE_MAX_INTERVALS),

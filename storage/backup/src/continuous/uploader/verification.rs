@@ -6,6 +6,7 @@
 
 use super::leader_context::LeaderContext;
 use super::{Uploader, VerificationStatus};
+use crate::continuous::clock::unix_ms;
 use crate::continuous::fetch::{BATCH_BYTES, FetchedChain, Fetcher};
 use crate::continuous::key_share::KeyShares;
 use crate::continuous::manifest::REGISTRY;
@@ -129,8 +130,13 @@ impl Verifier {
         };
         let counted = written.present().filter(|(_, history)| !is_new(history));
         let times = counted.map(|(_, history)| history.verified_at_ms);
+        let unverified_since = written.present().filter_map(|(_, history)| {
+            let first_ms = history.chains.first().map(|it| unix_ms(it.first_time));
+            history.verified_at_ms.or(first_ms)
+        });
         VerificationStatus {
             at_ms: times.max_by_key(|at_ms| age_ms(*at_ms)).flatten(),
+            unverified_since_ms: unverified_since.max_by_key(|at_ms| age_ms(Some(*at_ms))),
             failure: self.attempts.values().find_map(|last| last.failure.clone()),
         }
     }
