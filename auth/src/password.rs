@@ -5,10 +5,9 @@
 //! replaced ([`needs_upgrade`]).
 
 use crate::{HashScheme, PasswordHash};
-use argon2::{
-    Algorithm, Argon2, Params, Version,
-    password_hash::{PasswordHasher, PasswordVerifier, phc},
-};
+use argon2::{Algorithm, Argon2, Block, Params, Version, password_hash::phc};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 
 /// Maximum length of a password in bytes. Argon2 has no limit; this one bounds the memory that a
 /// client can occupy.
@@ -66,10 +65,16 @@ impl HashParams {
             .ok_or(HashError::Params)
     }
 
-    fn argon2(&self) -> Result<Argon2<'static>, HashError> {
-        let params = Params::new(self.memory_kib, self.passes, self.lanes, Some(OUTPUT_BYTES));
-        let params = params.map_err(|_| HashError::Params)?;
-        Ok(Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
+    /// The hash with these parameters, in the PHC string format.
+    fn format(&self, salt: &[u8], output: &[u8]) -> Result<PasswordHash, HashError> {
+        let HashParams {
+            memory_kib,
+            passes,
+            lanes,
+        } = self;
+        let [salt, output] = [salt, output].map(|it| BASE64_STANDARD_NO_PAD.encode(it));
+        let text = format!("$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${output}");
+        PasswordHash::parse(&text).map_err(|_| HashError::Failed)
     }
 }
 
@@ -83,41 +88,98 @@ impl Default for HashParams {
     }
 }
 
-/// Hashes a password. `salt` must come from a cryptographic random source and be used only once.
-///
-/// # Errors
-/// [`HashError`] if the password is too long or memory is short.
-pub fn hash_argon2id(
-    password: &[u8],
-    salt: [u8; 16],
-    params: &HashParams,
-) -> Result<PasswordHash, HashError> {
-    if password.len() > MAX_PASSWORD_BYTES {
-        return Err(HashError::TooLong);
-    }
-    let hash: phc::PasswordHash = params
-        .argon2()?
-        .hash_password_with_salt(password, &salt)
-        .map_err(|_| HashError::Failed)?;
-    PasswordHash::parse(&hash.to_string()).map_err(|_| HashError::Failed)
+/// Hashes and verifies passwords, and keeps its memory between them. Fresh pages would take a
+/// third of a hash's time.
+#[derive(Default)]
+pub struct Hasher {
+    blocks: Vec<Block>,
 }
 
-/// Whether `password` matches the hash. Outputs are compared in constant time.
-///
-/// bcrypt ignores bytes after the 72nd, and is ambiguous for passwords with a zero byte. Such
-/// passwords never match a bcrypt hash. They take the same time as others, so that timing does not
-/// reveal the type of a user's hash.
-pub fn verify(password: &[u8], hash: &PasswordHash) -> bool {
-    if password.len() > MAX_PASSWORD_BYTES {
-        return false;
-    }
-    match hash.scheme() {
-        HashScheme::Argon2id { .. } => phc::PasswordHash::new(hash.as_str())
-            .is_ok_and(|hash| Argon2::default().verify_password(password, &hash).is_ok()),
-        HashScheme::Bcrypt { .. } => {
-            let is_valid = bcrypt::verify(password, hash.as_str()).unwrap_or(false);
-            is_valid && password.len() <= BCRYPT_BYTES && !password.contains(&0)
+impl Hasher {
+    /// Hashes a password. `salt` must come from a cryptographic random source and be used only
+    /// once.
+    ///
+    /// # Errors
+    /// [`HashError`] if the password is too long or memory is short.
+    pub fn hash(
+        &mut self,
+        password: &[u8],
+        salt: [u8; 16],
+        params: &HashParams,
+    ) -> Result<PasswordHash, HashError> {
+        if password.len() > MAX_PASSWORD_BYTES {
+            return Err(HashError::TooLong);
         }
+        let output = self.derive(password, &salt, params, OUTPUT_BYTES)?;
+        params.format(&salt, &output)
+    }
+
+    /// Whether `password` matches the hash. Outputs are compared in constant time.
+    ///
+    /// bcrypt ignores bytes after the 72nd, and is ambiguous for passwords with a zero byte. Such
+    /// passwords never match a bcrypt hash. They take the same time as others, so that timing does
+    /// not reveal the type of a user's hash.
+    pub fn verify(&mut self, password: &[u8], hash: &PasswordHash) -> bool {
+        if password.len() > MAX_PASSWORD_BYTES {
+            return false;
+        }
+        match hash.scheme() {
+            HashScheme::Argon2id {
+                memory_kib,
+                passes,
+                lanes,
+            } => {
+                let Ok(phc::PasswordHash {
+                    salt: Some(salt),
+                    hash: Some(expected),
+                    ..
+                }) = phc::PasswordHash::new(hash.as_str())
+                else {
+                    return false;
+                };
+                let params = HashParams {
+                    memory_kib,
+                    passes,
+                    lanes,
+                };
+                self.derive(password, &salt, &params, expected.len())
+                    .is_ok_and(|it| verify_slices_are_equal(&it, expected.as_bytes()).is_ok())
+            }
+            HashScheme::Bcrypt { .. } => {
+                let is_valid = bcrypt::verify(password, hash.as_str()).unwrap_or(false);
+                is_valid && password.len() <= BCRYPT_BYTES && !password.contains(&0)
+            }
+        }
+    }
+
+    fn derive(
+        &mut self,
+        password: &[u8],
+        salt: &[u8],
+        params: &HashParams,
+        output_bytes: usize,
+    ) -> Result<Vec<u8>, HashError> {
+        let params = Params::new(
+            params.memory_kib,
+            params.passes,
+            params.lanes,
+            Some(output_bytes),
+        );
+        let params = params.map_err(|_| HashError::Params)?;
+        let count = params.block_count();
+        if self.blocks.len() < count {
+            // Freed first, so that both allocations never exist at once.
+            self.blocks = Vec::new();
+            self.blocks
+                .try_reserve_exact(count)
+                .map_err(|_| HashError::Failed)?;
+            self.blocks.resize(count, Block::new());
+        }
+        let mut output = vec![0; output_bytes];
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+            .hash_password_into_with_memory(password, salt, &mut output, &mut self.blocks[..count])
+            .map_err(|_| HashError::Failed)?;
+        Ok(output)
     }
 }
 
@@ -142,14 +204,7 @@ pub fn needs_upgrade(hash: &PasswordHash) -> bool {
 pub fn decoy(params: &HashParams) -> Result<PasswordHash, HashError> {
     // Salt and output are zero bytes. Finding a password for this output is as hard as for any
     // other.
-    let HashParams {
-        memory_kib,
-        passes,
-        lanes,
-    } = params;
-    let (salt, output) = ("A".repeat(22), "A".repeat(43));
-    let text = format!("$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${output}");
-    PasswordHash::parse(&text).map_err(|_| HashError::Failed)
+    params.format(&[0; 16], &[0; OUTPUT_BYTES])
 }
 
 /// Bytes of memory that a verification of this hash needs.

@@ -3,10 +3,32 @@
 use holdfast_auth::{
     HashScheme, PasswordHash,
     password::{
-        HashError, HashParams, MAX_PASSWORD_BYTES, decoy, hash_argon2id, memory_bytes,
-        needs_upgrade, verify,
+        HashError, HashParams, Hasher, MAX_PASSWORD_BYTES, decoy, memory_bytes, needs_upgrade,
     },
 };
+
+fn hash_argon2id(
+    password: &[u8],
+    salt: [u8; 16],
+    params: &HashParams,
+) -> Result<PasswordHash, HashError> {
+    Hasher::default().hash(password, salt, params)
+}
+
+fn verify(password: &[u8], hash: &PasswordHash) -> bool {
+    Hasher::default().verify(password, hash)
+}
+
+#[test]
+fn a_hasher_gives_the_same_results_with_memory_that_it_has_used() {
+    let mut hasher = Hasher::default();
+    let small = PasswordHash::parse(REFERENCE).unwrap();
+    let large = hash_argon2id(b"other", [1; 16], &HashParams::default()).unwrap();
+    for _ in 0..2 {
+        assert!(hasher.verify(b"password", &small) && !hasher.verify(b"other", &small));
+        assert!(hasher.verify(b"other", &large) && !hasher.verify(b"password", &large));
+    }
+}
 
 /// A test vector of the reference implementation: `password`, `somesalt`, 256 KiB, two passes.
 const REFERENCE: &str =
