@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use rustls::{AlertDescription, HandshakeKind, InvalidMessage, PeerIncompatible};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::error::{CertRejection, tls_error};
 use crate::identity::CertificateIdentity;
@@ -33,9 +33,35 @@ pub async fn accept<T>(
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
+    accept_by_host(tls, io, |_| false).await
+}
+
+/// Like [`accept`], but a client needs no certificate if `is_optional` is true for the host name to
+/// which it connects. It then has no identity.
+///
+/// # Errors
+///
+/// See [`accept`].
+pub async fn accept_by_host<T>(
+    tls: &ServerTls,
+    io: T,
+    is_optional: impl FnOnce(&str) -> bool,
+) -> Result<(ServerStream<T>, Option<CertificateIdentity>), HandshakeError>
+where
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io)
+        .await
+        .map_err(HandshakeError::from_io)?;
+    let is_optional = start.client_hello().server_name().is_some_and(is_optional);
     let loaded = tls.loaded();
-    let stream = TlsAcceptor::from(loaded.config.clone())
-        .accept(io)
+    let config = if is_optional {
+        &loaded.optional_config
+    } else {
+        &loaded.config
+    };
+    let stream = start
+        .into_stream(config.clone())
         .await
         .map_err(HandshakeError::from_io)?;
     let connection = stream.get_ref().1;
@@ -46,6 +72,7 @@ where
     }
     let identity = match &loaded.clients {
         None => None,
+        Some(_) if is_optional && connection.peer_certificates().is_none() => None,
         Some(clients) => {
             let chain = connection
                 .peer_certificates()

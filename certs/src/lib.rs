@@ -67,6 +67,7 @@ mod rejection;
 mod role;
 mod serial;
 mod server;
+mod server_config;
 mod settings;
 mod source_file;
 mod sources;
@@ -77,7 +78,7 @@ mod trust;
 mod verifier;
 mod webpki_limits;
 
-pub use accept::{HandshakeError, ServerStream, accept};
+pub use accept::{HandshakeError, ServerStream, accept, accept_by_host};
 pub use alerts::{AlertStream, Revoked};
 pub use auto_tls::{SelfSigned, self_signed};
 pub use ca::Ca;

@@ -12,17 +12,11 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::{
-    ClientConfig, ServerConfig, SupportedProtocolVersion,
-    client::danger::ServerCertVerifier,
-    crypto::CryptoProvider,
-    server::NoServerSessionStorage,
-    sign::SingleCertAndKey,
-    version::{TLS12, TLS13},
+    ClientConfig, ServerConfig, client::danger::ServerCertVerifier, sign::SingleCertAndKey,
 };
 
 use crate::anchors::Anchors;
 use crate::ca_certificate::CaCertificate;
-use crate::cipher_suites;
 use crate::client::{any_server, client_config};
 use crate::crl::Crls;
 use crate::error::{CertRejection, CertificateHolder, TlsError, Warning};
@@ -30,9 +24,9 @@ use crate::identity::{CertificateIdentity, borrowed_chain};
 use crate::key_material::{self, Side, unix_time};
 use crate::owned_cas::{OwnedCas, SharedCa};
 use crate::peer_certificates::{self, PeerCertificates};
-use crate::provider::provider;
 use crate::role::HolderRole;
-use crate::settings::{ClientAuth, ServerTlsSettings, TlsVersion};
+use crate::server_config::{chosen_provider, config, validate_settings, versions};
+use crate::settings::{ClientAuth, ServerTlsSettings};
 use crate::source_file::FileFingerprint;
 use crate::sources::{Digest, ListenerFiles, ListenerSpec, PeerListenerSpec, fingerprints};
 use crate::trust::TrustStore;
@@ -53,6 +47,8 @@ pub struct ServerTls {
 #[derive(Clone)]
 pub(crate) struct LoadedTls {
     pub(crate) config: Arc<ServerConfig>,
+    /// The same, but a client may present no certificate.
+    pub(crate) optional_config: Arc<ServerConfig>,
     /// `None` if no client certificates are required.
     pub(crate) clients: Option<Arc<TrustStore>>,
     /// For connections to other members.
@@ -180,6 +176,11 @@ impl ServerTls {
     /// The number of the load in use; see [`TlsLoadReport::generation`].
     pub fn generation(&self) -> u64 {
         self.loaded.load().report.generation
+    }
+
+    /// Whether the handshake asks for a client certificate.
+    pub fn requests_certificates(&self) -> bool {
+        matches!(self.spec.listener.client_auth, ClientAuth::Required { .. })
     }
 
     pub(crate) fn loaded(&self) -> Arc<LoadedTls> {
@@ -490,48 +491,6 @@ impl ReloadState {
 /// How often a deferred reload is retried. The affected member may have a new certificate by then.
 const DEFERRED_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Refuses settings that would silently have no effect, because the user relies on the protection
-/// that they name.
-fn validate_settings(settings: &ServerTlsSettings) -> Result<(), TlsError> {
-    let refuse = |reason: &str| Err(TlsError::Settings(reason.to_owned()));
-    if settings.min_version > settings.max_version {
-        return refuse("the minimum TLS version is higher than the maximum");
-    }
-    if settings
-        .alpn
-        .iter()
-        .any(|name| !(1..=255).contains(&name.len()))
-    {
-        return refuse("an application protocol name must have 1 to 255 bytes");
-    }
-    let lists_common_names = !settings.allowed_common_names.is_empty();
-    let lists_hostnames = !settings.allowed_hostnames.is_empty();
-    if lists_common_names && lists_hostnames {
-        return refuse("allowed common names and allowed host names cannot be used together");
-    }
-    match &settings.client_auth {
-        ClientAuth::Required { ca_files } if ca_files.is_empty() => {
-            refuse("client certificates are required but no CA file is given")
-        }
-        ClientAuth::Required { .. } => Ok(()),
-        ClientAuth::None if lists_common_names || lists_hostnames => {
-            refuse("allowed names are given but client certificates are not required")
-        }
-        ClientAuth::None if settings.crl_file.is_some() => {
-            refuse("a revocation list is given but client certificates are not required")
-        }
-        ClientAuth::None => Ok(()),
-    }
-}
-
-fn versions(settings: &ServerTlsSettings) -> Vec<&'static SupportedProtocolVersion> {
-    [(TlsVersion::Tls13, &TLS13), (TlsVersion::Tls12, &TLS12)]
-        .into_iter()
-        .filter(|(version, _)| (settings.min_version..=settings.max_version).contains(version))
-        .map(|(_, supported)| supported)
-        .collect()
-}
-
 /// Builds everything that a listener needs from the contents of its files.
 fn build(
     spec: &ListenerSpec,
@@ -601,7 +560,7 @@ fn build(
                 }
             }
             let verifier: Arc<dyn ServerCertVerifier> = match &clients {
-                Some(trust) => Arc::new(HandshakeVerifier(trust.clone())),
+                Some(trust) => Arc::new(HandshakeVerifier::new(trust.clone())),
                 None => any_server(),
             };
             let key = SingleCertAndKey::from(key.certified);
@@ -616,10 +575,11 @@ fn build(
             Some(Arc::new(config))
         }
     };
-    let key = SingleCertAndKey::from(key.certified);
-    let config = config(settings, provider, key, clients.as_ref())?;
+    let key = Arc::new(SingleCertAndKey::from(key.certified));
+    let config_with = |verifier| config(settings, provider.clone(), key.clone(), verifier);
     Ok(LoadedTls {
-        config: Arc::new(config),
+        config: config_with(clients.clone().map(HandshakeVerifier::new))?,
+        optional_config: config_with(clients.clone().map(HandshakeVerifier::optional))?,
         clients,
         outgoing,
         own,
@@ -634,44 +594,6 @@ fn build(
             crl_next_update,
         },
     })
-}
-
-fn chosen_provider(settings: &ServerTlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
-    let base = provider();
-    let cipher_suites = cipher_suites::select(&base.cipher_suites, &settings.cipher_suites)?;
-    Ok(Arc::new(CryptoProvider {
-        cipher_suites,
-        ..CryptoProvider::clone(&base)
-    }))
-}
-
-/// Every listener's configuration is created here.
-fn config(
-    settings: &ServerTlsSettings,
-    provider: Arc<CryptoProvider>,
-    key: SingleCertAndKey,
-    clients: Option<&Arc<TrustStore>>,
-) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&versions(settings))
-        .map_err(|error| TlsError::Config(error.to_string()))?;
-    let builder = match clients {
-        Some(clients) => {
-            builder.with_client_cert_verifier(Arc::new(HandshakeVerifier(clients.clone())))
-        }
-        None => builder.with_no_client_auth(),
-    };
-    let mut config = builder.with_cert_resolver(Arc::new(key));
-    config.alpn_protocols = settings
-        .alpn
-        .iter()
-        .map(|name| name.as_bytes().to_vec())
-        .collect();
-    // A resumed session is not verified again: a certificate revoked since would still be accepted.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    config.max_early_data_size = 0;
-    Ok(config)
 }
 
 impl TlsLoadReport {

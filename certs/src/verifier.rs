@@ -15,9 +15,27 @@ use crate::trust::TrustStore;
 
 /// Uses [`TrustStore`] in the handshake.
 #[derive(Debug)]
-pub(crate) struct HandshakeVerifier(pub(crate) Arc<TrustStore>);
+pub(crate) struct HandshakeVerifier {
+    trust: Arc<TrustStore>,
+    /// Whether a client may present no certificate. One that it presents must be valid.
+    is_optional: bool,
+}
 
 impl HandshakeVerifier {
+    pub(crate) fn new(trust: Arc<TrustStore>) -> Self {
+        Self {
+            trust,
+            is_optional: false,
+        }
+    }
+
+    pub(crate) fn optional(trust: Arc<TrustStore>) -> Self {
+        Self {
+            trust,
+            is_optional: true,
+        }
+    }
+
     fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -32,7 +50,7 @@ impl HandshakeVerifier {
                 .iter()
                 .map(|cert| CertificateDer::from(cert.as_ref())),
         );
-        self.0
+        self.trust
             .verify(&chain, role, now)
             .map(|_| ())
             .map_err(|invalid| invalid.into_rustls(now))
@@ -40,8 +58,12 @@ impl HandshakeVerifier {
 }
 
 impl ClientCertVerifier for HandshakeVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.hints()
+        self.trust.hints()
     }
 
     fn verify_client_cert(
@@ -60,7 +82,7 @@ impl ClientCertVerifier for HandshakeVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signature, &self.0.algorithms)
+        verify_tls12_signature(message, cert, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -69,11 +91,11 @@ impl ClientCertVerifier for HandshakeVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signature, &self.0.algorithms)
+        verify_tls13_signature(message, cert, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.algorithms.supported_schemes()
+        self.trust.algorithms.supported_schemes()
     }
 }
 
@@ -101,7 +123,7 @@ impl ServerCertVerifier for HandshakeVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signature, &self.0.algorithms)
+        verify_tls12_signature(message, cert, signature, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -110,10 +132,10 @@ impl ServerCertVerifier for HandshakeVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signature, &self.0.algorithms)
+        verify_tls13_signature(message, cert, signature, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.algorithms.supported_schemes()
+        self.trust.algorithms.supported_schemes()
     }
 }
