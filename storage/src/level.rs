@@ -18,6 +18,9 @@ const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 /// From this level on, writes are refused when the state has outgrown the members' memory.
 pub const MEMORY_REFUSALS_LEVEL: u32 = 4;
 
+/// From this level on, a tenant can accept clients without a certificate.
+pub const OPTIONAL_CERTIFICATES_LEVEL: u32 = 4;
+
 /// A level above all real ones. Only debug builds know it, and only with [`TEST_LEVEL_VARIABLE`].
 pub const TEST_LEVEL: u32 = FIRST_LEVEL + RELEASES.len() as u32;
 /// With this environment variable, a debug build stands in for the next release.

@@ -198,6 +198,9 @@ pub fn security_change(command: &Command) -> Option<String> {
             "roll the tenant back, with its users, roles and issuers".to_owned()
         }
         Command::SetClientCas(..) => "replace the client CAs of the tenant".to_owned(),
+        Command::SetOptionalCertificates(..) => {
+            "change whether the tenant's clients need certificates".to_owned()
+        }
         _ => return None,
     };
     Some(change)

@@ -274,6 +274,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
         limits: tenant::TenantLimits::new(),
         uid: tenant::TenantUid(1),
         accepts_platform_ca: true,
+        has_optional_certificates: false,
         now: 1,
         owner: None,
     };

@@ -86,10 +86,10 @@ pub use serving::state::ServingState;
 pub use serving::table::RequestKind;
 pub use tenant_registry::{
     CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, InvalidOwner,
-    KEPT_FOR_EVER, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID,
-    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate,
-    registry_record_tenant,
+    KEPT_FOR_EVER, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep,
+    OptionalCertificates, REGISTRY_ID, Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX,
+    TenantChange, TenantError, TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord,
+    TenantUid, TenantUpdate, registry_record_tenant,
 };
 pub use tenant_state::Tenant;
 pub use tenant_state::admission::KeyReservation;

@@ -21,6 +21,7 @@ pub(crate) fn create(name: &str) -> Command {
                 .fold(1, |uid, byte| (uid << 8) | u128::from(byte)),
         ),
         accepts_platform_ca: true,
+        has_optional_certificates: false,
         now: 1,
         owner: None,
     })

@@ -163,6 +163,7 @@ impl World {
             limits: TenantLimits::new(),
             uid: TenantUid(7),
             accepts_platform_ca: true,
+            has_optional_certificates: false,
             now: 1,
             owner: None,
         });

@@ -168,6 +168,7 @@ impl World {
                 limits: TenantLimits::new(),
                 uid: TenantUid(u128::from(newest.0) + 1),
                 accepts_platform_ca: true,
+                has_optional_certificates: false,
                 now: 1,
                 owner: None,
             },

@@ -45,6 +45,7 @@ const ENABLE_LEASE_OWNERSHIP: u8 = 18;
 const TENANT: u8 = 19;
 const SET_CLIENT_CAS: u8 = 20;
 const VERIFY: u8 = 37;
+const SET_OPTIONAL_CERTIFICATES: u8 = 38;
 const IMPORT: u8 = 21;
 
 /// This bit of a kind means that a caller follows.
@@ -132,6 +133,10 @@ impl Command {
                 encode_registration(cas, out);
                 out.put_varint(*authorized_at);
             }
+            Command::SetOptionalCertificates(is_optional, authorized_at) => {
+                out.put_u8(u8::from(*is_optional));
+                out.put_varint(*authorized_at);
+            }
             Command::Import(step) => encode_import(step, out),
         }
         // Requests are limited far below 4 GiB on arrival (`max-request-bytes`), so the length
@@ -163,6 +168,7 @@ impl Command {
             Command::MemberKey { .. } => MEMBER_KEY,
             Command::Tenant(_) => TENANT,
             Command::SetClientCas(..) => SET_CLIENT_CAS,
+            Command::SetOptionalCertificates(..) => SET_OPTIONAL_CERTIFICATES,
             Command::Import(_) => IMPORT,
         }
     }
@@ -274,6 +280,10 @@ impl Command {
             SET_CLIENT_CAS => {
                 Command::SetClientCas(decode_registration(body_ref)?, body_ref.take_varint()?)
             }
+            SET_OPTIONAL_CERTIFICATES => Command::SetOptionalCertificates(
+                body_ref.take_bool("flag")?,
+                body_ref.take_varint()?,
+            ),
             IMPORT => Command::Import(decode_import(body_ref)?),
             _ => return Err(DecodeError::Unknown("command kind")),
         };

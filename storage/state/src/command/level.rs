@@ -2,8 +2,11 @@
 //! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
+use crate::tenant_registry::{MoveStep, OptionalCertificates, TenantChange};
 use holdfast_auth::AuthChange;
-use holdfast_storage::level::{OLDEST_LEVEL, TEST_LEVEL, newest_level};
+use holdfast_storage::level::{
+    OLDEST_LEVEL, OPTIONAL_CERTIFICATES_LEVEL, TEST_LEVEL, newest_level,
+};
 
 impl Command {
     /// The format level that the cluster needs for this command. A member below it stops at the
@@ -16,6 +19,10 @@ impl Command {
                 if name == "next-level" && newest_level() == TEST_LEVEL =>
             {
                 TEST_LEVEL
+            }
+            Command::SetOptionalCertificates(..) => OPTIONAL_CERTIFICATES_LEVEL,
+            Command::Tenant(change) if names_optional_certificates(change) => {
+                OPTIONAL_CERTIFICATES_LEVEL
             }
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -40,5 +47,20 @@ impl Command {
             | Command::SetClientCas(..)
             | Command::Import(_) => OLDEST_LEVEL,
         }
+    }
+}
+
+fn names_optional_certificates(change: &TenantChange) -> bool {
+    match change {
+        TenantChange::Create {
+            has_optional_certificates,
+            ..
+        } => *has_optional_certificates,
+        TenantChange::Update(update) => update.has_optional_certificates.is_some(),
+        TenantChange::Move {
+            step: MoveStep::Receive(record) | MoveStep::Open(record),
+            ..
+        } => record.optional_certificates != OptionalCertificates::default(),
+        _ => false,
     }
 }

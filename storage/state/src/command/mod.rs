@@ -135,6 +135,9 @@ pub enum Command {
     /// do this, not those of the platform, because the holder of a CA can act as any user. The
     /// number is the log index that was applied when the caller was authorized.
     SetClientCas(Registration, u64),
+    /// Give or withdraw this tenant's consent to [`crate::OptionalCertificates`]. The number is as
+    /// for [`Command::SetClientCas`].
+    SetOptionalCertificates(bool, u64),
     /// A step of filling the tenant with the keys of another etcd.
     Import(ImportStep),
 }
@@ -167,6 +170,7 @@ impl Command {
                     | Command::Verify(_)
                     | Command::PublishTokenKey { .. }
                     | Command::SetClientCas(..)
+                    | Command::SetOptionalCertificates(..)
             )
     }
 
@@ -203,9 +207,10 @@ impl RequiredAccess for Command {
             Command::Compact { .. } | Command::RaiseAlarm(_) | Command::ClearAlarm(_) => {
                 RequiredRole::Duty(Duty::Maintenance)
             }
-            Command::LeaseCheckpoint(_) | Command::SetClientCas(..) | Command::Import(_) => {
-                RequiredRole::Admin
-            }
+            Command::LeaseCheckpoint(_)
+            | Command::SetClientCas(..)
+            | Command::SetOptionalCertificates(..)
+            | Command::Import(_) => RequiredRole::Admin,
             Command::EnableLeaseOwnership
             | Command::Verify(_)
             | Command::PublishTokenKey { .. }
@@ -245,6 +250,7 @@ impl RequiredAccess for Command {
             | Command::MemberKey { .. }
             | Command::Tenant(_)
             | Command::SetClientCas(..)
+            | Command::SetOptionalCertificates(..)
             | Command::Import(_) => {}
         }
     }

@@ -27,6 +27,10 @@ const CREATE_WITH_OWNER: u8 = 12;
 const UPDATE: u8 = 13;
 const BEGIN_TIMELINE: u8 = 19;
 const CLAIM_TIMELINE: u8 = 20;
+/// A creation with optional certificates. A flag says whether the owner follows.
+const CREATE_OPTIONAL: u8 = 21;
+/// The platform's consent to optional certificates, and then the fields of [`UPDATE`].
+const UPDATE_OPTIONAL: u8 = 22;
 
 const KEEP_OWNER: u8 = 0;
 const REMOVE_OWNER: u8 = 1;
@@ -39,10 +43,15 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             limits,
             uid,
             accepts_platform_ca,
+            has_optional_certificates,
             now,
             owner,
         } => {
-            out.put_u8(owner.as_ref().map_or(CREATE, |_| CREATE_WITH_OWNER));
+            if *has_optional_certificates {
+                out.extend([CREATE_OPTIONAL, u8::from(owner.is_some())]);
+            } else {
+                out.put_u8(owner.as_ref().map_or(CREATE, |_| CREATE_WITH_OWNER));
+            }
             out.put_blob(name.as_bytes());
             encode_limits(limits, out);
             out.put_u128(uid.0);
@@ -111,16 +120,7 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
 
 pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeError> {
     Ok(match body.take_u8()? {
-        kind @ (CREATE | CREATE_WITH_OWNER) => TenantChange::Create {
-            name: take_text(body)?,
-            limits: decode_limits(body)?,
-            uid: take_uid(body)?,
-            accepts_platform_ca: body.take_bool("flag")?,
-            now: body.take_varint()?,
-            owner: (kind == CREATE_WITH_OWNER)
-                .then(|| TenantOwner::decode(body))
-                .transpose()?,
-        },
+        kind @ (CREATE | CREATE_WITH_OWNER | CREATE_OPTIONAL) => decode_create(kind, body)?,
         REGISTER => TenantChange::Register {
             uid: take_uid(body)?,
             registration: decode_registration(body)?,
@@ -131,7 +131,11 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
             client_url: Some(record::take_text(body)?),
             ..TenantUpdate::default()
         }),
-        UPDATE => decode_update(body)?.into(),
+        UPDATE => decode_update(body, None)?.into(),
+        UPDATE_OPTIONAL => {
+            let is_optional = body.take_bool("flag")?;
+            decode_update(body, Some(is_optional))?.into()
+        }
         MOVE => TenantChange::Move {
             uid: take_uid(body)?,
             id: take_uid(body)?.0,
@@ -177,6 +181,21 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
     })
 }
 
+fn decode_create(kind: u8, body: &mut Bytes) -> Result<TenantChange, DecodeError> {
+    let has_optional_certificates = kind == CREATE_OPTIONAL;
+    let has_owner =
+        kind == CREATE_WITH_OWNER || has_optional_certificates && body.take_bool("flag")?;
+    Ok(TenantChange::Create {
+        name: take_text(body)?,
+        limits: decode_limits(body)?,
+        uid: take_uid(body)?,
+        accepts_platform_ca: body.take_bool("flag")?,
+        has_optional_certificates,
+        now: body.take_varint()?,
+        owner: has_owner.then(|| TenantOwner::decode(body)).transpose()?,
+    })
+}
+
 /// Limits alone and an address alone have kinds of their own.
 fn encode_update(update: &TenantUpdate, out: &mut Vec<u8>) {
     if let Some(url) = update.only_client_url() {
@@ -186,7 +205,10 @@ fn encode_update(update: &TenantUpdate, out: &mut Vec<u8>) {
         return;
     }
     let has_only_limits = update.has_only_limits();
-    out.put_u8(if has_only_limits { LIMIT } else { UPDATE });
+    match update.has_optional_certificates {
+        Some(is_optional) => out.extend([UPDATE_OPTIONAL, u8::from(is_optional)]),
+        None => out.put_u8(if has_only_limits { LIMIT } else { UPDATE }),
+    }
     out.put_blob(update.name.as_bytes());
     encode_limits(&update.set, out);
     out.put_varint(update.reset.len() as u64);
@@ -219,8 +241,14 @@ fn decode_limits_update(body: &mut Bytes) -> Result<TenantUpdate, DecodeError> {
     })
 }
 
-fn decode_update(body: &mut Bytes) -> Result<TenantUpdate, DecodeError> {
-    let mut update = decode_limits_update(body)?;
+fn decode_update(
+    body: &mut Bytes,
+    has_optional_certificates: Option<bool>,
+) -> Result<TenantUpdate, DecodeError> {
+    let mut update = TenantUpdate {
+        has_optional_certificates,
+        ..decode_limits_update(body)?
+    };
     if body.take_bool("flag")? {
         update.client_url = Some(record::take_text(body)?);
     }

@@ -459,8 +459,18 @@ impl Machine {
         command: &Command,
         now: Millis,
     ) -> Outcome {
-        if let Command::SetClientCas(registration, authorized_at) = command {
-            return self.set_client_cas(tenant, registration, *authorized_at);
+        match command {
+            Command::SetClientCas(registration, authorized_at) => {
+                return self.change_own_record(tenant, *authorized_at, |registry| {
+                    registry.set_client_cas(tenant.id, registration)
+                });
+            }
+            Command::SetOptionalCertificates(is_optional, authorized_at) => {
+                return self.change_own_record(tenant, *authorized_at, |registry| {
+                    registry.set_optional_certificates(tenant.id, *is_optional)
+                });
+            }
+            _ => {}
         }
         checks::permit(tenant, caller, command)?;
         match command {

@@ -8,7 +8,7 @@ use crate::request::response::{CommandResponse, Refusal};
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant_registry::{
-    Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
+    AppliedChange, Registry, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
 };
 use crate::tenant_state::index::Index;
 use crate::tenant_state::{Tenant, TenantState};
@@ -93,15 +93,15 @@ impl Machine {
         }
     }
 
-    /// Replaces a tenant's client CAs. This changes the registry, so it cannot wait for the
+    /// Applies a tenant's change of its own record. That is in the registry, so it cannot wait for the
     /// tenant's backlog, and the tenant's users may not be up to date. Therefore the caller's
     /// permission is not checked again. Instead, the command is refused if users or roles may have
     /// changed since it was authorized.
-    pub(super) fn set_client_cas(
+    pub(super) fn change_own_record(
         &mut self,
         tenant: &Tenant,
-        registration: &Registration,
         authorized_at: u64,
+        change: impl FnOnce(&mut Registry) -> Result<AppliedChange, TenantError>,
     ) -> Outcome {
         if tenant.access_changed_at.load(Ordering::Relaxed) > authorized_at {
             return Err(TenantError::StaleRegistration.into());
@@ -110,10 +110,7 @@ impl Machine {
             .serving
             .platform_state()
             .check(RequestKind::Administer)?;
-        let applied = {
-            let mut registry = self.tenants.registry.write();
-            registry.set_client_cas(tenant.id, registration)?
-        };
+        let applied = change(&mut self.tenants.registry.write())?;
         tenant
             .ca_generation
             .store(applied.record.generation, Ordering::Release);

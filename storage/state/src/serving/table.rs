@@ -149,7 +149,8 @@ impl RequestKind {
             | Command::MemberPublish { .. }
             | Command::MemberKey { .. }
             | Command::Tenant(_)
-            | Command::SetClientCas(..) => (Self::Administer, Self::ServerUpkeep),
+            | Command::SetClientCas(..)
+            | Command::SetOptionalCertificates(..) => (Self::Administer, Self::ServerUpkeep),
         };
         if *caller == Caller::Server {
             of_server

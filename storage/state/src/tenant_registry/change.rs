@@ -2,8 +2,8 @@
 
 use super::{
     CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, MovePhase, MoveStep,
-    Registration, Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode,
-    TenantOwner, TenantRecord, TenantUid, check_name, record,
+    OptionalCertificates, Registration, Registry, TENANTS_MAX, TenantError, TenantLimit,
+    TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid, check_name, record,
 };
 use crate::records::timeline::Timeline;
 use crate::tenant_registry::{AppliedChange, TenantEffect};
@@ -25,6 +25,8 @@ pub enum TenantChange {
         /// Whether it accepts the platform's CA. If not, it accepts no client until
         /// [`TenantChange::Register`].
         accepts_platform_ca: bool,
+        /// Gives both consents of [`OptionalCertificates`].
+        has_optional_certificates: bool,
         /// The current time, in seconds since the epoch.
         now: u64,
         /// See [`TenantRecord::owner`].
@@ -37,7 +39,7 @@ pub enum TenantChange {
         /// The CAs.
         registration: Registration,
     },
-    /// Change limits, address and owner: all or none.
+    /// Change the settings that the platform chooses: all or none.
     Update(Box<TenantUpdate>),
     /// A step of a move from or to this cluster.
     Move {
@@ -111,16 +113,23 @@ pub struct TenantUpdate {
     pub client_url: Option<String>,
     /// Replaces [`TenantRecord::owner`].
     pub owner: Option<Option<Arc<TenantOwner>>>,
+    /// Replaces [`OptionalCertificates::by_platform`].
+    pub has_optional_certificates: Option<bool>,
 }
 
 impl TenantUpdate {
     pub(crate) fn has_only_limits(&self) -> bool {
-        self.client_url.is_none() && self.owner.is_none()
+        self.client_url.is_none()
+            && self.owner.is_none()
+            && self.has_optional_certificates.is_none()
     }
 
     /// The new address, if nothing else changes.
     pub(crate) fn only_client_url(&self) -> Option<&str> {
-        let is_alone = self.set.is_empty() && self.reset.is_empty() && self.owner.is_none();
+        let is_alone = self.set.is_empty()
+            && self.reset.is_empty()
+            && self.owner.is_none()
+            && self.has_optional_certificates.is_none();
         self.client_url.as_deref().filter(|_| is_alone)
     }
 }
@@ -143,6 +152,7 @@ impl Registry {
                 limits,
                 uid,
                 accepts_platform_ca,
+                has_optional_certificates,
                 now,
                 owner,
             } => self.create(TenantRecord {
@@ -153,6 +163,10 @@ impl Registry {
                 accepts_platform_ca: *accepts_platform_ca,
                 // Accepting the platform's CA counts as the first registration.
                 generation: u64::from(*accepts_platform_ca),
+                optional_certificates: OptionalCertificates {
+                    by_platform: *has_optional_certificates,
+                    by_tenant: *has_optional_certificates,
+                },
                 owner: owner.clone(),
                 ..TenantRecord::default()
             }),
@@ -222,6 +236,24 @@ impl Registry {
         record.generation = record.generation.saturating_add(1);
         let changes = vec![record::put_last(self.last, self.last_sequence)];
         Ok(self.put(id, record, TenantEffect::None, changes))
+    }
+
+    /// Replaces [`OptionalCertificates::by_tenant`].
+    ///
+    /// # Errors
+    /// [`TenantError`]; nothing has changed.
+    pub(crate) fn set_optional_certificates(
+        &mut self,
+        id: TenantId,
+        is_optional: bool,
+    ) -> Result<AppliedChange, TenantError> {
+        if id == TenantId::DEFAULT {
+            return Err(TenantError::Default);
+        }
+        self.change(id, |record| {
+            record.optional_certificates.by_tenant = is_optional;
+            record.check_present()
+        })
     }
 
     fn change_default_limits(
@@ -387,16 +419,18 @@ impl Registry {
             reset,
             client_url,
             owner,
+            has_optional_certificates,
         } = update;
         if name == DEFAULT_LIMITS && update.has_only_limits() {
             return Ok(self.change_default_limits(set, reset));
         }
         // Such a limit on `default` could refuse even the request that removes it.
         let stops_requests = set.keys().any(|limit| limit.stops_requests());
-        let (id, _) = match stops_requests || client_url.is_some() {
-            true => self.find_non_default(name)?,
-            false => self.find(name)?,
-        };
+        let (id, _) =
+            match stops_requests || client_url.is_some() || has_optional_certificates.is_some() {
+                true => self.find_non_default(name)?,
+                false => self.find(name)?,
+            };
         self.change(id, |record| {
             record.limits.retain(|limit, _| !reset.contains(limit));
             record.limits.extend(set);
@@ -405,6 +439,9 @@ impl Registry {
             }
             if let Some(owner) = owner {
                 record.owner.clone_from(owner);
+            }
+            if let Some(is_optional) = has_optional_certificates {
+                record.optional_certificates.by_platform = *is_optional;
             }
             Ok(())
         })

@@ -115,6 +115,22 @@ pub struct Registration {
     pub accepts_platform_ca: bool,
 }
 
+/// Who has agreed that clients without a certificate may connect to a tenant's host name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OptionalCertificates {
+    /// The platform, because such clients reach the members without credentials.
+    pub by_platform: bool,
+    /// The tenant, because its passwords and issuers become its only defence.
+    pub by_tenant: bool,
+}
+
+impl OptionalCertificates {
+    /// Whether both have agreed.
+    pub fn is_on(self) -> bool {
+        self.by_platform && self.by_tenant
+    }
+}
+
 /// What the group knows of a tenant, beside its contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantRecord {
@@ -138,6 +154,8 @@ pub struct TenantRecord {
     pub accepts_platform_ca: bool,
     /// How often the two fields above were set. With 0, no client has ever had access.
     pub generation: u64,
+    /// Whether its clients need a certificate.
+    pub optional_certificates: OptionalCertificates,
     /// The address that MemberList gives its clients; empty for those of the members.
     pub client_url: String,
     /// Its current or latest move from or to this cluster.

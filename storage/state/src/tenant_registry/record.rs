@@ -1,8 +1,9 @@
 //! The registry as it is stored (`docs/internals/formats.md`, "State records").
 
 use super::{
-    CLIENT_CAS_MAX, ClientCa, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, Registry,
-    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid,
+    CLIENT_CAS_MAX, ClientCa, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase,
+    OptionalCertificates, Registry, TenantLimit, TenantLimits, TenantMode, TenantOwner,
+    TenantRecord, TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
@@ -18,6 +19,11 @@ pub(crate) const LIMITS: u8 = b'q';
 const FORMAT: u8 = 2;
 /// A tenant's record that has its owner before the fields of [`FORMAT`].
 const FORMAT_WITH_OWNER: u8 = 3;
+
+/// The bits of a tenant's flags.
+const ACCEPTS_PLATFORM_CA: u8 = 1;
+const OPTIONAL_BY_PLATFORM: u8 = 2;
+const OPTIONAL_BY_TENANT: u8 = 4;
 
 pub(super) fn put_tenant(id: TenantId, record: &TenantRecord) -> Change {
     Change::PutMeta(tenant_key(id), record.encode())
@@ -111,7 +117,17 @@ impl TenantRecord {
         out.put_u64_le(self.created_at);
         out.put_u128(self.uid.0);
         out.put_u64_le(self.generation);
-        out.put_u8(u8::from(self.accepts_platform_ca));
+        let flags = [
+            (self.accepts_platform_ca, ACCEPTS_PLATFORM_CA),
+            (self.optional_certificates.by_platform, OPTIONAL_BY_PLATFORM),
+            (self.optional_certificates.by_tenant, OPTIONAL_BY_TENANT),
+        ];
+        out.put_u8(
+            flags
+                .map(|(is_set, bit)| u8::from(is_set) * bit)
+                .iter()
+                .sum(),
+        );
         // 0 means that the tenant is not deleted. No real time of removal is 0.
         out.put_u64_le(self.purged_at.unwrap_or(0));
         // Names, limits and CAs were limited when they arrived, far below 64 Ki.
@@ -145,7 +161,10 @@ impl TenantRecord {
         let created_at = value.take_u64_le()?;
         let uid = TenantUid(u128::from_be_bytes(value.take_array()?));
         let generation = value.take_u64_le()?;
-        let accepts_platform_ca = value.take_bool("flag")?;
+        let flags = value.take_u8()?;
+        if flags > ACCEPTS_PLATFORM_CA | OPTIONAL_BY_PLATFORM | OPTIONAL_BY_TENANT {
+            return Err(FormatError::Invalid("flag"));
+        }
         let purged_at = Some(value.take_u64_le()?).filter(|at| *at > 0);
         let name = value.take_blob_u16()?;
         let name = std::str::from_utf8(&name).map_err(|_| FormatError::Invalid("name"))?;
@@ -181,7 +200,11 @@ impl TenantRecord {
             created_at,
             uid,
             generation,
-            accepts_platform_ca,
+            accepts_platform_ca: flags & ACCEPTS_PLATFORM_CA != 0,
+            optional_certificates: OptionalCertificates {
+                by_platform: flags & OPTIONAL_BY_PLATFORM != 0,
+                by_tenant: flags & OPTIONAL_BY_TENANT != 0,
+            },
             purged_at,
             limits,
             client_cas,

@@ -9,6 +9,7 @@ fn create(name: &str) -> TenantChange {
         limits: TenantLimits::new(),
         uid: uid(name),
         accepts_platform_ca: false,
+        has_optional_certificates: false,
         now: NOW,
         owner: None,
     }
@@ -256,6 +257,7 @@ fn damaged_records_are_refused() {
         limits: [(TenantLimit::Bytes, 5)].into(),
         uid: uid("a"),
         accepts_platform_ca: false,
+        has_optional_certificates: false,
         now: NOW,
         owner: None,
     };

@@ -153,6 +153,7 @@ impl Cluster {
             limits: Default::default(),
             uid,
             accepts_platform_ca: true,
+            has_optional_certificates: false,
             now: 1,
             owner: None,
         };

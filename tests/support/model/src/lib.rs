@@ -240,7 +240,10 @@ impl Model {
             | Command::MemberKey { .. }
             | Command::Tenant(_)
             | Command::Import(_)
-            | Command::SetClientCas(..) => panic!("a command of the whole group: {command:?}"),
+            | Command::SetClientCas(..)
+            | Command::SetOptionalCertificates(..) => {
+                panic!("a command of the whole group: {command:?}")
+            }
         }
     }
 

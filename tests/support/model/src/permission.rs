@@ -45,7 +45,8 @@ impl Model {
                 | Command::MemberKey { .. }
                 | Command::Tenant(_)
                 | Command::Import(_)
-                | Command::SetClientCas(..) => false,
+                | Command::SetClientCas(..)
+                | Command::SetOptionalCertificates(..) => false,
             };
         if permitted {
             Ok(())

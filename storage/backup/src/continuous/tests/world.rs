@@ -333,6 +333,7 @@ impl World {
             limits: Default::default(),
             uid,
             accepts_platform_ca: true,
+            has_optional_certificates: false,
             now: self.time_ms() / 1_000,
             owner: None,
         });

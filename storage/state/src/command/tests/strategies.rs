@@ -327,14 +327,17 @@ fn tenant_change() -> impl Strategy<Value = TenantChange> {
         Just(TenantMode::Frozen),
     ];
     prop_oneof![
-        (text(), limits(), any::<(u128, bool, u64)>(), owner()).prop_map(
-            |(name, limits, (uid, accepts_platform_ca, now), owner)| TenantChange::Create {
-                name,
-                limits,
-                uid: TenantUid(uid),
-                accepts_platform_ca,
-                now,
-                owner
+        (text(), limits(), any::<(u128, bool, bool, u64)>(), owner()).prop_map(
+            |(name, limits, (uid, accepts_platform_ca, has_optional_certificates, now), owner)| {
+                TenantChange::Create {
+                    name,
+                    limits,
+                    uid: TenantUid(uid),
+                    accepts_platform_ca,
+                    has_optional_certificates,
+                    now,
+                    owner,
+                }
             }
         ),
         (
@@ -342,21 +345,25 @@ fn tenant_change() -> impl Strategy<Value = TenantChange> {
             limits(),
             any::<bool>(),
             proptest::option::of(text()),
-            proptest::option::of(owner())
+            proptest::option::of(owner()),
+            any::<Option<bool>>()
         )
-            .prop_map(|(name, set, all, client_url, owner)| TenantChange::from(
-                crate::TenantUpdate {
-                    name,
-                    set,
-                    reset: if all {
-                        TenantLimit::ALL.to_vec()
-                    } else {
-                        Vec::new()
-                    },
-                    client_url,
-                    owner
-                }
-            )),
+            .prop_map(
+                |(name, set, all, client_url, owner, has_optional_certificates)| TenantChange::from(
+                    crate::TenantUpdate {
+                        name,
+                        set,
+                        reset: if all {
+                            TenantLimit::ALL.to_vec()
+                        } else {
+                            Vec::new()
+                        },
+                        client_url,
+                        owner,
+                        has_optional_certificates,
+                    }
+                )
+            ),
         (text(), text()).prop_map(|(name, new_name)| TenantChange::Rename { name, new_name }),
         (any::<u128>(), registration()).prop_map(|(uid, registration)| TenantChange::Register {
             uid: TenantUid(uid),
@@ -418,6 +425,10 @@ fn move_step() -> impl Strategy<Value = crate::MoveStep> {
             });
             let record = Box::new(TenantRecord {
                 client_url: text.clone(),
+                optional_certificates: crate::OptionalCertificates {
+                    by_platform: number % 3 == 0,
+                    by_tenant: number % 5 == 0,
+                },
                 last_move: hold.then(|| last.clone()),
                 owner: (number % 2 == 0).then(|| crate::TenantOwner::new("a/b", b"data").unwrap()),
                 ..TenantRecord::default()
@@ -475,6 +486,8 @@ pub(super) fn command() -> impl Strategy<Value = Command> {
         member_command(),
         tenant_change().prop_map(Command::Tenant),
         (registration(), any::<u64>()).prop_map(|(cas, index)| Command::SetClientCas(cas, index)),
+        any::<(bool, u64)>()
+            .prop_map(|(is_optional, index)| Command::SetOptionalCertificates(is_optional, index)),
         import_step().prop_map(Command::Import),
     ]
 }
