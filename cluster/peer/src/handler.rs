@@ -122,6 +122,11 @@ pub trait PeerHandler: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(Status::unimplemented("no clients"))))
     }
 
+    /// Returns the tokens whose lifetime was extended.
+    fn extended_tokens(&self) -> pb::ExtendedTokensResponse {
+        pb::ExtendedTokensResponse::default()
+    }
+
     /// Returns a page of the revocations that this member can read of a tenant.
     fn revocations(
         &self,

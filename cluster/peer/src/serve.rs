@@ -406,6 +406,11 @@ impl InboundConnection {
                 self.authenticate_hello(message.hello).await?;
                 Ok(unary_response(&handler.usage(message.tenants).await?))
             }
+            Some("ExtendedTokens") => {
+                let message: pb::ExtendedTokensRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello).await?;
+                Ok(unary_response(&handler.extended_tokens()))
+            }
             Some("Prove") => {
                 let proof: pb::Proof = read_single_message(frames).await?;
                 let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);

@@ -1,4 +1,4 @@
-//! The call with which a member collects the usage of tenants from the others.
+//! The calls with which a member collects the usage of tenants and tokens from the others.
 
 use super::call_error::CallError;
 use super::net::PeerNet;
@@ -21,5 +21,23 @@ impl PeerNet {
         let no_connection = tokio::time::sleep(CONNECTION_TIMEOUT);
         self.call_unless(no_connection, to, "Usage", &request, RESPONSE_TIMEOUT)
             .await
+    }
+
+    /// Asks a member for the tokens whose lifetime was extended.
+    ///
+    /// # Errors
+    /// As for [`Self::usage`].
+    pub async fn extended_tokens(&self, to: u64) -> Result<pb::ExtendedTokensResponse, CallError> {
+        let hello = Some(self.shared.me.hello(to));
+        let request = pb::ExtendedTokensRequest { hello };
+        let no_connection = tokio::time::sleep(CONNECTION_TIMEOUT);
+        self.call_unless(
+            no_connection,
+            to,
+            "ExtendedTokens",
+            &request,
+            RESPONSE_TIMEOUT,
+        )
+        .await
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::key_in_use::KeyInUse;
 use crate::oidc::TenantSelection;
-use crate::token_uses::TokenUse;
+use crate::token_uses::TokenLife;
 use crate::tokens::{KeysSnapshot, Tokens, ValidToken};
 use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, OidcToken};
 use holdfast_auth::{Access, AuthState, Caller, CertificateIds, Denied, PasswordHash, TokenEpochs};
@@ -11,6 +11,7 @@ use holdfast_state::Tenant;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -58,10 +59,10 @@ pub struct Identified {
     pub name: Option<Arc<str>>,
     /// How the caller was authenticated.
     pub authenticated_by: AuthenticatedBy,
-    /// When the token expires, in seconds since 1970; `None` without a token.
-    pub expires_at: Option<u64>,
-    /// Present if each use extends the token's lifetime.
-    pub(crate) token_use: Option<Arc<TokenUse>>,
+    /// The token's claim `exp`, in seconds since 1970; `None` without a token.
+    expires_at: Option<u64>,
+    /// Present if uses extend the token's lifetime.
+    life: Option<Arc<TokenLife>>,
     /// When the user logged in with a password, in seconds since 1970, by the clock of the member
     /// that issued the token.
     pub(crate) logged_in_at: Option<u64>,
@@ -72,12 +73,32 @@ pub struct Identified {
 }
 
 impl Identified {
+    /// When the token expires without a further use, in seconds since 1970; `None` without a token.
+    pub fn expires_at(&self) -> Option<u64> {
+        let extended = self.life.as_ref().map(|life| life.expires_at());
+        extended.or(self.expires_at)
+    }
+
     /// Whether the token has expired.
     pub fn has_expired(&self) -> bool {
-        match &self.token_use {
-            Some(token_use) => !token_use.is_alive(unix_now()),
-            None => self.expires_at.is_some_and(|at| unix_now() >= at),
+        self.expires_at().is_some_and(|at| unix_now() >= at)
+    }
+
+    /// Gives a valid token its full lifetime again. An issuer's token is never extended.
+    pub fn extend_token(&self) {
+        if let Some(life) = &self.life {
+            life.extend_if_alive(unix_now());
         }
+    }
+
+    /// Extends the token for as long as a stream polls this.
+    pub async fn keep_token_alive(&self) -> Infallible {
+        if let Some(life) = &self.life {
+            while life.extend_if_alive(unix_now()) {
+                tokio::time::sleep(life.refresh_interval()).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Whether the user logged in with a password just now.
@@ -196,8 +217,8 @@ impl CachedCaller {
                 let now = unix_now();
                 // If the login is in the future, the clock was set back: verify the token again.
                 let since = self.identified.logged_in_at.unwrap_or(0);
-                let is_unexpired = match &self.identified.token_use {
-                    Some(token_use) => token_use.extend_if_alive(now),
+                let is_unexpired = match &self.identified.life {
+                    Some(life) => life.admit_request(now),
                     None => self.identified.expires_at.is_none_or(|at| now < at),
                 };
                 is_unexpired
@@ -226,7 +247,7 @@ impl ConnectionIdentity {
                 name: certificate_user.clone(),
                 authenticated_by,
                 expires_at: None,
-                token_use: None,
+                life: None,
                 logged_in_at: None,
                 key: None,
                 by_host_name: false,
@@ -289,7 +310,7 @@ impl ConnectionIdentity {
             name: Some(name),
             authenticated_by: AuthenticatedBy::Certificate,
             expires_at: None,
-            token_use: None,
+            life: None,
             logged_in_at: None,
             key: None,
             by_host_name: self.by_host_name,
@@ -432,7 +453,7 @@ impl ConnectionIdentity {
                     ),
                 )
             })?;
-        self.check_same_user_as_certificate(&caller.name)
+        self.check_same_user_as_certificate(auth, &caller.name)
             .map_err(|denied| {
                 (
                     denied,
@@ -444,7 +465,7 @@ impl ConnectionIdentity {
             caller: Caller::Oidc(caller),
             authenticated_by: AuthenticatedBy::External,
             expires_at: Some(claims.expires_at),
-            token_use: None,
+            life: None,
             logged_in_at: None,
             key: Some(key),
             by_host_name: self.by_host_name,
@@ -462,7 +483,7 @@ impl ConnectionIdentity {
             name: Some(name.clone()),
             authenticated_by: AuthenticatedBy::Certificate,
             expires_at: None,
-            token_use: None,
+            life: None,
             logged_in_at: None,
             key: None,
             by_host_name: self.by_host_name,
@@ -477,17 +498,10 @@ impl ConnectionIdentity {
         tokens: &Tokens,
         token: &str,
     ) -> Result<Identified, Denied> {
-        let ValidToken {
-            claims,
-            key,
-            token_use,
-        } = tokens
-            .verify(token, unix_now())
+        let ValidToken { claims, key, life } = tokens
+            .verify(tenant, token, unix_now())
             .map_err(|_| Denied::InvalidToken)?;
-        if claims.tenant != tenant.token_name() {
-            return Err(Denied::InvalidToken);
-        }
-        self.check_same_user_as_certificate(&claims.user)?;
+        self.check_same_user_as_certificate(auth, &claims.user)?;
         check_user(auth, &claims)?;
         Ok(Identified {
             caller: Caller::User {
@@ -500,21 +514,21 @@ impl ConnectionIdentity {
             name: Some(claims.user.into()),
             authenticated_by: AuthenticatedBy::Token,
             expires_at: Some(claims.expires_at),
-            token_use,
+            life,
             logged_in_at: Some(claims.issued_at),
             key: Some(key),
             by_host_name: self.by_host_name,
         })
     }
 
-    /// Refuses a certificate and a token that name different users: one of them may be stolen.
-    fn check_same_user_as_certificate(&self, user: &str) -> Result<(), Denied> {
-        match &self.certificate_user {
-            Some(certificate_user) if &**certificate_user != user && !self.token_wins => {
-                Err(Denied::Disagree)
-            }
-            _ => Ok(()),
+    /// Refuses a certificate and a token that name different users: one of them may be stolen. A
+    /// name that is no user counts as none, because clients with passwords often share one.
+    fn check_same_user_as_certificate(&self, auth: &AuthState, user: &str) -> Result<(), Denied> {
+        let is_other_user = |name: &str| name != user && auth.user(name).is_some();
+        if !self.token_wins && self.certificate_user.as_deref().is_some_and(is_other_user) {
+            return Err(Denied::Disagree);
         }
+        Ok(())
     }
 }
 

@@ -1,124 +1,216 @@
-//! Tokens whose lifetime is extended by each use, like etcd's simple tokens: many clients log in
-//! only once.
+//! Tokens that live beyond their claim `exp`, because they are in use.
 //!
-//! As in etcd, each member tracks only uses on itself since its start. Nothing is stored.
+//! Many clients log in only once, or cannot log in again for a stream that they reopen. So a use
+//! gives a valid token its full lifetime again, up to a maximum after the login. Members exchange
+//! these extensions, because a client's next connection may lead to another member. Nothing is
+//! stored.
 
+use aws_lc_rs::digest;
+use holdfast_auth::token::Claims;
+use holdfast_storage::TenantId;
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-/// Maximum lifetime of a token in seconds since the login. It limits the use of a stolen one.
-pub(crate) const LIFE_SECONDS_MAX: u64 = 30 * 24 * 3600;
-/// Maximum tokens tracked per user. Those with the oldest use are dropped, and then expire as if
-/// they had never been used. Each of the default `--max-connections` may have its own token.
-const TOKENS_PER_USER: usize = 10_000;
+/// Maximum extended tokens: about 4 MiB. An evicted token expires unless it is used again in time.
+const TOKENS_MAX: usize = 65_536;
 
-/// The uses of one token.
-#[derive(Debug)]
-pub(crate) struct TokenUse {
-    /// Last use, in seconds since 1970.
-    last_used_at: AtomicU64,
-    /// Seconds after the last use until it expires.
-    ttl: u64,
-    /// When it expires regardless of use.
-    ends_at: u64,
+/// Which uses extend a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExtendedBy {
+    /// Watches and keep-alives.
+    Streams,
+    /// These and all requests, as for etcd's simple tokens.
+    Requests,
 }
 
-impl TokenUse {
-    /// Whether the token is still valid.
-    pub(crate) fn is_alive(&self, now: u64) -> bool {
-        let last_used_at = self.last_used_at.load(Ordering::Relaxed);
-        now < last_used_at.saturating_add(self.ttl) && now < self.ends_at
-    }
-
-    /// Records a use if the token is still valid. Returns whether it is.
-    pub(crate) fn extend_if_alive(&self, now: u64) -> bool {
-        let is_alive = self.is_alive(now);
-        if is_alive {
-            self.last_used_at.fetch_max(now, Ordering::Relaxed);
+impl ExtendedBy {
+    /// The maximum lifetime in seconds since the login. It limits the use of a stolen token.
+    pub(crate) fn life_seconds_max(self) -> u64 {
+        match self {
+            ExtendedBy::Streams => 24 * 3_600,
+            ExtendedBy::Requests => 30 * 24 * 3_600,
         }
-        is_alive
     }
 }
 
-/// Identifies a user by the token's `tenant` claim and the user id, which is unique only per
-/// tenant.
-pub(crate) type TenantUser = (String, u64);
+/// Identifies a token on all members. A collision would need two signed tokens of one user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct TokenId {
+    /// Its tenant.
+    pub tenant: TenantId,
+    /// The id of its user.
+    pub user: u64,
+    /// The first 64 bits of its SHA-256.
+    pub hash: u64,
+}
 
-/// The last use of each token, if uses extend the lifetime.
-pub(crate) struct TokenUses {
-    ttl: u64,
-    /// Randomly keyed, so that collisions cannot be constructed.
-    hasher: RandomState,
-    /// Each user's tokens, by the hash of the token's text.
-    by_user: Mutex<HashMap<TenantUser, HashMap<u64, Arc<TokenUse>>>>,
+/// When the extended tokens expire.
+pub struct TokenUses {
+    rule: ExtendedBy,
+    ttl: Duration,
+    /// In seconds since 1970.
+    expiries: Mutex<HashMap<TokenId, u64>>,
 }
 
 impl TokenUses {
-    /// `ttl` is the number of seconds until an unused token expires.
-    pub(crate) fn new(ttl: u64) -> TokenUses {
-        TokenUses {
+    /// An unused token expires after `ttl`.
+    pub(crate) fn new(rule: ExtendedBy, ttl: Duration) -> Arc<TokenUses> {
+        Arc::new(TokenUses {
+            rule,
             ttl,
-            hasher: RandomState::new(),
-            by_user: Mutex::default(),
+            expiries: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn rule(&self) -> ExtendedBy {
+        self.rule
+    }
+
+    /// How often a stream extends its token, and a member must ask the others for extensions. Both
+    /// delays together leave a token at least half of its lifetime.
+    pub fn refresh_interval(&self) -> Duration {
+        (self.ttl / 4).clamp(Duration::from_millis(250), Duration::from_secs(30))
+    }
+
+    /// The life of a token with a valid signature.
+    pub(crate) fn life_of(
+        self: &Arc<Self>,
+        tenant: TenantId,
+        token: &str,
+        claims: &Claims,
+    ) -> TokenLife {
+        let digest = digest::digest(&digest::SHA256, token.as_bytes());
+        let hash = digest.as_ref().first_chunk().copied().unwrap_or_default();
+        let ends_at = claims
+            .issued_at
+            .saturating_add(self.rule.life_seconds_max());
+        TokenLife {
+            uses: self.clone(),
+            id: TokenId {
+                tenant,
+                user: claims.user_id,
+                hash: u64::from_be_bytes(hash),
+            },
+            known_expiry: claims.expires_at.into(),
+            ends_at: ends_at.max(claims.expires_at),
         }
     }
 
-    /// Records a use of a token with a valid signature. Returns `None` if it has expired.
-    pub(crate) fn record_use(
-        &self,
-        token: &str,
-        user: &TenantUser,
-        issued_at: u64,
-        now: u64,
-    ) -> Option<Arc<TokenUse>> {
-        let id = self.hasher.hash_one(token);
-        let mut by_user = self.by_user.lock();
-        if let Some(known) = by_user.get(user).and_then(|tokens| tokens.get(&id)) {
-            return known.extend_if_alive(now).then(|| known.clone());
+    /// The extended tokens, each with the seconds that it has left at `now`.
+    pub fn export(&self, now: u64) -> Vec<(TokenId, u64)> {
+        let expiries = self.expiries.lock();
+        let remaining = expiries
+            .iter()
+            .map(|(id, at)| (*id, at.saturating_sub(now)));
+        remaining.collect()
+    }
+
+    /// Adds another member's [`Self::export`], which was requested at `requested_at`.
+    pub fn import(&self, tokens: impl Iterator<Item = (TokenId, u64)>, requested_at: u64) {
+        for (id, seconds) in tokens {
+            // Rounded down. Otherwise two members could extend an unused token by their exchanges.
+            let seconds = seconds.min(self.ttl.as_secs()).saturating_sub(1);
+            if seconds > 0 {
+                self.extend(id, requested_at + seconds);
+            }
         }
-        // This member does not track the token yet, so the login counts as its last use.
-        let new = Arc::new(TokenUse {
-            last_used_at: issued_at.into(),
-            ttl: self.ttl,
-            ends_at: issued_at.saturating_add(LIFE_SECONDS_MAX.max(self.ttl)),
-        });
-        if !new.extend_if_alive(now) {
-            return None;
+    }
+
+    fn extend(&self, id: TokenId, expires_at: u64) {
+        let mut expiries = self.expiries.lock();
+        if expiries.len() >= TOKENS_MAX && !expiries.contains_key(&id) {
+            make_room(&mut expiries);
         }
-        let tokens = by_user.entry(user.clone()).or_default();
-        if tokens.len() >= TOKENS_PER_USER {
-            make_room(tokens, now);
-        }
-        tokens.insert(id, new.clone());
-        Some(new)
+        let known = expiries.entry(id).or_default();
+        *known = expires_at.max(*known);
     }
 
     /// Removes expired tokens.
     pub(crate) fn remove_expired(&self, now: u64) {
-        self.by_user.lock().retain(|_, tokens| {
-            tokens.retain(|_, token| token.is_alive(now));
-            !tokens.is_empty()
-        });
+        self.expiries
+            .lock()
+            .retain(|_, expires_at| *expires_at > now);
     }
 }
 
-/// Drops a user's expired tokens and, if that frees no room, the least recently used ones.
-fn make_room(tokens: &mut HashMap<u64, Arc<TokenUse>>, now: u64) {
-    tokens.retain(|_, token| token.is_alive(now));
-    if tokens.len() < TOKENS_PER_USER {
-        return;
+/// Evicts a sixteenth of the tokens: from the tenants that have most, there from the users that
+/// have most, and there those that expire first.
+fn make_room(expiries: &mut HashMap<TokenId, u64>) {
+    /// Numbers each token within its group, in the present order.
+    fn rank<G: PartialEq>(tokens: &mut [(usize, TokenId)], group: fn(&TokenId) -> G) {
+        for of_group in tokens.chunk_by_mut(|one, next| group(&one.1) == group(&next.1)) {
+            for (position, (rank, _)) in of_group.iter_mut().enumerate() {
+                *rank = position;
+            }
+        }
     }
-    let mut uses: Vec<u64> = tokens
-        .values()
-        .map(|token| token.last_used_at.load(Ordering::Relaxed))
-        .collect();
-    // Drop a tenth at once, so that not every login must scan all tokens.
-    let (_, oldest, _) = uses.select_nth_unstable(TOKENS_PER_USER / 10);
-    let oldest = *oldest;
-    tokens.retain(|_, token| token.last_used_at.load(Ordering::Relaxed) > oldest);
+    let mut tokens = Vec::from_iter(expiries.keys().map(|id| (0, *id)));
+    tokens.sort_by_cached_key(|(_, id)| (id.tenant, id.user, Reverse(expiries[id])));
+    rank(&mut tokens, |id| (id.tenant, id.user));
+    tokens.sort_unstable_by_key(|(rank, id)| (id.tenant, *rank));
+    rank(&mut tokens, |id| id.tenant);
+    tokens.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+    for (_, id) in tokens.iter().take(TOKENS_MAX / 16) {
+        expiries.remove(id);
+    }
+}
+
+/// The lifetime of one token. All times are in seconds since 1970.
+pub(crate) struct TokenLife {
+    uses: Arc<TokenUses>,
+    id: TokenId,
+    /// It is valid at least until then, so most requests need no lock.
+    known_expiry: AtomicU64,
+    /// When it expires regardless of use.
+    ends_at: u64,
+}
+
+impl fmt::Debug for TokenLife {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TokenLife").finish_non_exhaustive()
+    }
+}
+
+impl TokenLife {
+    /// When the token expires without a further use.
+    pub(crate) fn expires_at(&self) -> u64 {
+        let extended = self.uses.expiries.lock().get(&self.id).copied();
+        let extended = extended.unwrap_or(0).min(self.ends_at);
+        self.known_expiry
+            .fetch_max(extended, Ordering::Relaxed)
+            .max(extended)
+    }
+
+    pub(crate) fn is_alive(&self, now: u64) -> bool {
+        now < self.known_expiry.load(Ordering::Relaxed) || now < self.expires_at()
+    }
+
+    /// Counts a request, and returns whether the token is valid for it.
+    pub(crate) fn admit_request(&self, now: u64) -> bool {
+        match self.uses.rule {
+            ExtendedBy::Streams => self.is_alive(now),
+            ExtendedBy::Requests => self.extend_if_alive(now),
+        }
+    }
+
+    /// Gives the token its full lifetime again, if it is still valid. Returns whether it is.
+    pub(crate) fn extend_if_alive(&self, now: u64) -> bool {
+        let is_alive = self.is_alive(now);
+        let expires_at = (now + self.uses.ttl.as_secs()).min(self.ends_at);
+        if is_alive && self.known_expiry.fetch_max(expires_at, Ordering::Relaxed) < expires_at {
+            self.uses.extend(self.id, expires_at);
+        }
+        is_alive
+    }
+
+    pub(crate) fn refresh_interval(&self) -> Duration {
+        self.uses.refresh_interval()
+    }
 }
 
 #[cfg(test)]
@@ -126,80 +218,90 @@ mod tests {
     use super::*;
 
     const NOW: u64 = 1_000_000_000;
+    const TTL: u64 = 300;
 
-    fn tenant_user(user: u64) -> TenantUser {
-        ("default".to_owned(), user)
+    fn uses(rule: ExtendedBy) -> Arc<TokenUses> {
+        TokenUses::new(rule, Duration::from_secs(TTL))
+    }
+
+    /// A token from a login at [`NOW`], as a new connection verifies it.
+    fn token(uses: &Arc<TokenUses>, (tenant, user): (u32, u64), text: &str) -> TokenLife {
+        let claims = Claims {
+            user: String::new(),
+            user_id: user,
+            tenant: String::new(),
+            epoch: 0,
+            credential: 0,
+            password: None,
+            member: None,
+            issued_at: NOW,
+            expires_at: NOW + TTL,
+        };
+        uses.life_of(TenantId(tenant), text, &claims)
     }
 
     #[test]
-    fn each_use_extends_a_token_up_to_its_maximum_lifetime() {
-        let uses = TokenUses::new(300);
-        for now in (NOW..NOW + LIFE_SECONDS_MAX).step_by(299) {
-            assert!(
-                uses.record_use("token", &tenant_user(1), NOW, now)
-                    .is_some(),
-                "{now}"
-            );
+    fn uses_extend_a_token_up_to_its_maximum_lifetime() {
+        for rule in [ExtendedBy::Streams, ExtendedBy::Requests] {
+            let uses = uses(rule);
+            let end = NOW + rule.life_seconds_max();
+            for now in (NOW..end).step_by(299) {
+                assert!(token(&uses, (1, 1), "a").extend_if_alive(now), "{now}");
+            }
+            assert!(!token(&uses, (1, 1), "a").is_alive(end));
         }
-        assert!(
-            uses.record_use("token", &tenant_user(1), NOW, NOW + LIFE_SECONDS_MAX)
-                .is_none()
-        );
     }
 
     #[test]
-    fn an_unused_token_expires_after_its_ttl() {
-        let uses = TokenUses::new(300);
-        assert!(
-            uses.record_use("never used", &tenant_user(1), NOW, NOW + 300)
-                .is_none()
-        );
-        let token = uses
-            .record_use("token", &tenant_user(1), NOW, NOW + 200)
-            .expect("it lives");
-        assert!(token.is_alive(NOW + 499) && !token.is_alive(NOW + 500));
-        assert!(!token.extend_if_alive(NOW + 500));
-        // An expired token cannot become valid again.
-        assert!(
-            uses.record_use("token", &tenant_user(1), NOW, NOW + 500)
-                .is_none()
-        );
+    fn a_request_extends_a_token_only_by_etcds_rule() {
+        for (rule, is_extended) in [(ExtendedBy::Streams, false), (ExtendedBy::Requests, true)] {
+            let life = token(&uses(rule), (1, 1), "a");
+            assert!(life.admit_request(NOW + 200));
+            assert_eq!(life.is_alive(NOW + TTL), is_extended);
+        }
+    }
+
+    #[test]
+    fn an_unused_token_expires_after_its_ttl_and_stays_expired() {
+        let uses = uses(ExtendedBy::Streams);
+        assert!(token(&uses, (1, 1), "a").extend_if_alive(NOW + 200));
+        assert!(!token(&uses, (1, 1), "never used").is_alive(NOW + TTL));
+        let life = token(&uses, (1, 1), "a");
+        assert!(life.is_alive(NOW + 499));
+        assert!(!life.extend_if_alive(NOW + 500) && !life.is_alive(NOW + 500));
         uses.remove_expired(NOW + 500);
-        assert!(uses.by_user.lock().is_empty());
-        assert!(
-            uses.record_use("token", &tenant_user(1), NOW, NOW + 500)
-                .is_none()
-        );
+        assert_eq!(uses.export(NOW + 500), []);
     }
 
     #[test]
-    fn uses_extend_the_tokens_of_1200_clients_of_one_user() {
-        let uses = TokenUses::new(300);
-        for now in [NOW + 200, NOW + 400] {
-            for number in 0..1_200 {
-                let used = uses.record_use(&number.to_string(), &tenant_user(1), NOW, now);
-                assert!(used.is_some(), "{number}");
+    fn exchanges_between_members_carry_an_extension_and_add_nothing_to_it() {
+        let [a, b] = [(); 2].map(|()| uses(ExtendedBy::Streams));
+        assert!(token(&a, (1, 1), "a").extend_if_alive(NOW + 200));
+        for now in NOW + 200..NOW + 600 {
+            // The sender's second has just begun, or is about to end.
+            b.import(a.export(now).into_iter(), now + 1);
+            a.import(b.export(now).into_iter(), now + 1);
+        }
+        for member in [a, b] {
+            assert_eq!(token(&member, (1, 1), "a").expires_at(), NOW + 500);
+        }
+    }
+
+    #[test]
+    fn many_tokens_of_one_user_or_tenant_evict_none_of_another() {
+        let uses = uses(ExtendedBy::Streams);
+        let few = [(1, 0), (3, 0)];
+        for holder in few {
+            assert!(token(&uses, holder, "a").extend_if_alive(NOW + 1));
+        }
+        for number in 1..40_000 {
+            for holder in [(1, 1), (2, number)] {
+                assert!(token(&uses, holder, &number.to_string()).extend_if_alive(NOW + 100));
             }
         }
-    }
-
-    #[test]
-    fn many_tokens_of_one_user_evict_none_of_another() {
-        let uses = TokenUses::new(300);
-        let other = uses
-            .record_use("other", &tenant_user(2), NOW, NOW)
-            .expect("it lives");
-        for number in 0..30_000 {
-            let now = NOW + number / 200;
-            assert!(
-                uses.record_use(&number.to_string(), &tenant_user(1), now, now)
-                    .is_some()
-            );
+        assert!(uses.export(NOW).len() <= TOKENS_MAX);
+        for holder in few {
+            assert!(token(&uses, holder, "a").is_alive(NOW + TTL));
         }
-        assert!(uses.by_user.lock()[&tenant_user(1)].len() <= TOKENS_PER_USER);
-        let again = uses
-            .record_use("other", &tenant_user(2), NOW, NOW + 299)
-            .expect("it lives");
-        assert!(Arc::ptr_eq(&other, &again));
     }
 }

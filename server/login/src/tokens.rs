@@ -8,14 +8,14 @@
 use crate::key_in_use::{KeyInUse, KeysInUse};
 use crate::oidc::OidcKeys;
 use crate::seed_file::{SeedFile, SeedFileError, SeedKind};
-use crate::token_uses::{LIFE_SECONDS_MAX, TokenUse, TokenUses};
+use crate::token_uses::{ExtendedBy, TokenLife, TokenUses};
 use holdfast_auth::token::{
     CLOCK_LEEWAY_SECONDS, Claims, FlagError, KeyError, PublicKey, Signer, TokenError, TokenOptions,
     Verifier, parse_auth_token_flag,
 };
 use holdfast_config::{Config, Profile, parse_duration};
 use holdfast_peer::MemberClocks;
-use holdfast_state::{Membership, Tenants, TokenKeyRecord};
+use holdfast_state::{Membership, Tenant, Tenants, TokenKeyRecord};
 use holdfast_storage::keyring::Keyring;
 use parking_lot::{Mutex, RwLock};
 use std::io;
@@ -74,7 +74,7 @@ pub struct TokenScope {
     pub cluster: u64,
     /// ID of this member, which signs the tokens.
     pub member: u64,
-    /// With the profile `etcd`, each use extends a token's lifetime.
+    /// Decides which uses extend a token's lifetime.
     pub profile: Profile,
 }
 
@@ -96,8 +96,8 @@ pub struct Tokens {
     clocks: MemberClocks,
     current: RwLock<CurrentVerifier>,
     keys_in_use: KeysInUse,
-    /// Present if each use extends a token's lifetime.
-    uses: Option<TokenUses>,
+    /// `None` if nothing extends a token's lifetime.
+    pub uses: Option<Arc<TokenUses>>,
     /// The next signing key, used as soon as its record is in the log.
     next: Mutex<Option<Signer>>,
     /// Held during a rotation, so that only one runs at a time.
@@ -143,8 +143,8 @@ pub(crate) struct ValidToken {
     pub(crate) claims: Claims,
     /// The key that signed it.
     pub(crate) key: Arc<KeyInUse>,
-    /// Present if each use extends the token's lifetime.
-    pub(crate) token_use: Option<Arc<TokenUse>>,
+    /// Present if uses extend the token's lifetime.
+    pub(crate) life: Option<Arc<TokenLife>>,
 }
 
 /// The accepted keys at one moment.
@@ -217,7 +217,12 @@ impl Tokens {
             }
         };
         let cluster = scope.cluster;
-        let extends = scope.profile == Profile::Etcd && matches!(signing, SigningKey::Own(_));
+        let extended_by = match (scope.profile, &signing) {
+            (Profile::Strict, _) => Some(ExtendedBy::Streams),
+            (Profile::Etcd, SigningKey::Own(_)) => Some(ExtendedBy::Requests),
+            // etcd does not extend a JWT.
+            (Profile::Etcd, SigningKey::Configured(_)) => None,
+        };
         let tokens = Tokens {
             oidc: OidcKeys::start(&config.oidc, &tenants).map_err(TokensError::Oidc)?,
             signing,
@@ -232,7 +237,7 @@ impl Tokens {
                 keys: ReplicatedKeys::default(),
             }),
             keys_in_use: KeysInUse::default(),
-            uses: extends.then(|| TokenUses::new(ttl.as_secs())),
+            uses: extended_by.map(|rule| TokenUses::new(rule, ttl)),
             tenants,
             clocks,
             next: Mutex::default(),
@@ -282,28 +287,35 @@ impl Tokens {
         time.saturating_add_signed(ahead.saturating_neg())
     }
 
-    /// Verifies a token, with regard to clock skew between members, and records its use. `now` and
-    /// the times in the result are local, in seconds since 1970.
+    /// Verifies a token for a request to `tenant`, with regard to clock skew between members. `now`
+    /// and the times in the result are local, in seconds since 1970.
     ///
     /// # Errors
     /// [`TokenError`]
-    pub(crate) fn verify(&self, token: &str, now: u64) -> Result<ValidToken, TokenError> {
+    pub(crate) fn verify(
+        &self,
+        tenant: &Tenant,
+        token: &str,
+        now: u64,
+    ) -> Result<ValidToken, TokenError> {
         let verifier = self.verifier();
         let mut claims = verifier.verify_by(token, &|member| self.to_member_time(member, now))?;
         for time in [&mut claims.issued_at, &mut claims.expires_at] {
             *time = self.to_local_time(claims.member, *time);
         }
-        let mut token_use = None;
-        if let Some(uses) = &self.uses {
-            let holder = (claims.tenant.clone(), claims.user_id);
-            let recorded = uses.record_use(token, &holder, claims.issued_at, now);
-            token_use = Some(recorded.ok_or(TokenError::Expired)?);
+        if claims.tenant != tenant.token_name() {
+            return Err(TokenError::Tenant);
+        }
+        let uses = self.uses.as_ref();
+        let life = uses.map(|uses| Arc::new(uses.life_of(tenant.id, token, &claims)));
+        if life.as_ref().is_some_and(|life| !life.admit_request(now)) {
+            return Err(TokenError::Expired);
         }
         let key = verifier.key_id_of(token).ok_or(TokenError::UnknownKey)?;
         Ok(ValidToken {
             claims,
             key: self.keys_in_use.get_or_create(key),
-            token_use,
+            life,
         })
     }
 
@@ -390,8 +402,8 @@ impl Tokens {
     ) -> Result<(), TokensError> {
         let mut verifier = Verifier::new(&self.issuer, &self.audience);
         // If uses extend a token, `TokenUses` decides when it expires, and not its `exp` claim.
-        if self.uses.is_some() {
-            verifier = verifier.with_expiry_grace(LIFE_SECONDS_MAX);
+        if let Some(uses) = &self.uses {
+            verifier = verifier.with_expiry_grace(uses.rule().life_seconds_max());
         }
         match (&self.signing, &self.configured) {
             (SigningKey::Own(_), _) => {

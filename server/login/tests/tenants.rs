@@ -107,6 +107,7 @@ fn a_token_is_refused_by_another_tenant() {
         limits: TenantLimits::new(),
         uid: TenantUid(1),
         accepts_platform_ca: true,
+        has_optional_certificates: false,
         now: 1,
         owner: None,
     }));

@@ -107,10 +107,8 @@ fn every_call_refuses_another_protocol_version() {
         macro_rules! refused {
             ($method:literal, $request:ident, $response:ty) => {
                 let mut connection = connect(&one).await;
-                let request = pb::$request {
-                    hello: hello.clone(),
-                    ..pb::$request::default()
-                };
+                let mut request = pb::$request::default();
+                request.hello.clone_from(&hello);
                 let response: Result<$response, _> = connection.requests.call($method, &request, |_| Ok(())).await;
                 let refusal = Refusal::Protocol;
                 assert!(matches!(response.err(), Some(CallError::Refused(why)) if why == refusal), $method);
@@ -131,6 +129,11 @@ fn every_call_refuses_another_protocol_version() {
             "Certificates",
             CertificatesRequest,
             pb::CertificatesResponse
+        );
+        refused!(
+            "ExtendedTokens",
+            ExtendedTokensRequest,
+            pb::ExtendedTokensResponse
         );
         refused!("Usage", UsageRequest, pb::UsageResponse);
         refused!("Revocations", RevocationsRequest, pb::RevocationsResponse);

@@ -8,6 +8,8 @@
 //! its own time. The first successful login replaces a bcrypt hash.
 
 mod backoff;
+mod failure_budget;
+mod job;
 mod pool;
 mod result_cache;
 mod schedule;
@@ -18,11 +20,12 @@ pub(crate) use backoff::BlockedBy;
 
 use crate::metrics::{HashingMetrics, LoginStats};
 use backoff::{Attempt, Backoff, BackoffDecision, Source};
-use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
+use holdfast_auth::password::{self, HashParams, Hasher, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
+use job::{Job, Responder, Task};
 use parking_lot::Mutex;
-use pool::{JobAdmission, Pool, PoolJob, PoolLimits};
+use pool::{Pool, PoolLimits};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use result_cache::{CachedResult, ResultCache};
@@ -38,8 +41,8 @@ use zeroize::Zeroizing;
 /// Maximum length of a user name. No user has a longer one.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Maximum queued passwords of one [`ClientClass`] of a tenant.
-const CLASS_QUEUE_MAX: usize = 64;
+/// Maximum queued passwords of one [`ClientClass`] of a tenant: five seconds of one thread.
+const CLASS_QUEUE_MAX: usize = 256;
 /// Maximum time in the queue. Clients time out soon after.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// One thread per this many cores.
@@ -52,8 +55,8 @@ pub struct LoginOptions {
     pub memory_bytes: u64,
     /// Cores available to this process.
     pub cores: usize,
-    /// Long-term share of all cores that hashing may use, at most 1. Imported hashes get the part
-    /// of one thread in addition.
+    /// Long-term share of all cores that wrong passwords may use, at most 1. Imported hashes get
+    /// the part of one thread in addition.
     pub share_of_cores: f64,
     /// Cost of new hashes, and of the check for unknown users.
     pub params: HashParams,
@@ -98,7 +101,7 @@ pub enum LoginError {
 pub struct Logins {
     pool: Pool,
     /// Verifies imported hashes. One can take a second and cannot be interrupted, so other logins
-    /// must not wait for it or for the pause after it.
+    /// must not wait for it.
     imported_pool: Pool,
     shared: Arc<LoginState>,
 }
@@ -106,10 +109,10 @@ pub struct Logins {
 /// State shared by all jobs.
 struct LoginState {
     backoff: Mutex<Backoff>,
-    /// Counts the passwords that a paused thread did not find in the cache, and that left the queue
+    /// Counts the passwords of paused jobs that were not in the cache, and that left the queue
     /// without being hashed. They may be right, so they are no failed logins. But a guesser learns
     /// from the missing response that they are not the cached password. So the same rules limit
-    /// them here, with a milder effect: the next attempt waits until a thread may hash.
+    /// them here, with a milder effect: the next attempt waits until it may be hashed.
     unhashed: Mutex<Backoff>,
     result_cache: ResultCache,
     params: HashParams,
@@ -163,7 +166,7 @@ impl Logins {
             .map_or(threads, |max_concurrent| threads.min(max_concurrent));
         let limits = PoolLimits {
             threads,
-            share: (options.share_of_cores * options.cores as f64 / threads as f64).min(1.0),
+            failure_cores: options.share_of_cores * options.cores as f64,
             memory_bytes: options.memory_bytes,
             queue: CLASS_QUEUE_MAX,
             queue_timeout,
@@ -171,6 +174,7 @@ impl Logins {
         let pool = Pool::start(limits)?;
         let imported_pool = Pool::start(PoolLimits {
             threads: 1,
+            failure_cores: limits.failure_cores / threads as f64,
             ..limits
         })?;
         let shared = Arc::new(LoginState {
@@ -248,6 +252,7 @@ impl Logins {
         let account_path = AccountPath::new(tenant, class, attempt.source, attempt.user);
         let task = |responder| Task::Check {
             attempt,
+            is_known: is_trusted,
             stored,
             responder,
         };
@@ -393,6 +398,7 @@ impl LoginState {
     /// Ends an attempt whose password was compared since `started_at`.
     fn finish_attempt(
         &self,
+        hasher: &mut Hasher,
         attempt: &Attempt,
         password: &[u8],
         stored: Option<&PasswordHash>,
@@ -423,176 +429,22 @@ impl LoginState {
         self.counts.right.fetch_add(1, Ordering::Relaxed);
         // If hashing fails, the old hash remains.
         let upgrade = password::needs_upgrade(stored)
-            .then(|| self.hash(password).ok())
+            .then(|| self.hash(hasher, password).ok())
             .flatten();
         PasswordCheck::Right { upgrade }
     }
 
-    fn hash(&self, password: &[u8]) -> Result<PasswordHash, LoginError> {
+    fn hash(&self, hasher: &mut Hasher, password: &[u8]) -> Result<PasswordHash, LoginError> {
         let mut salt = [0; 16];
         SysRng.try_fill_bytes(&mut salt).map_err(|error| {
             tracing::error!(%error, "cannot get random bytes for the salt of a password");
             LoginError::Failed
         })?;
-        let hash = password::hash_argon2id(password, salt, &self.params).map_err(|error| {
+        let hash = hasher.hash(password, salt, &self.params).map_err(|error| {
             tracing::error!(%error, "cannot hash a password");
             LoginError::Failed
         })?;
         self.counts.stored.fetch_add(1, Ordering::Relaxed);
         Ok(hash)
-    }
-}
-
-type Responder<T> = oneshot::Sender<Result<T, LoginError>>;
-
-/// A password in the queue or being hashed.
-struct Job {
-    shared: Arc<LoginState>,
-    account_path: AccountPath,
-    password: Zeroizing<Vec<u8>>,
-    memory_bytes: u64,
-    /// The attempt is pending in both back-offs: see [`LoginState::unhashed`].
-    is_postponed: bool,
-    task: Task,
-}
-
-/// What a job does with its password: compare it with a stored hash, or hash it for storage.
-enum Task {
-    Check {
-        attempt: Attempt,
-        stored: Option<PasswordHash>,
-        /// The result, and how long to delay it.
-        responder: Responder<(PasswordCheck, Duration)>,
-    },
-    Hash {
-        responder: Responder<PasswordHash>,
-    },
-}
-
-impl PoolJob for Job {
-    fn account_path(&self) -> AccountPath {
-        self.account_path
-    }
-
-    fn memory_bytes(&self) -> u64 {
-        self.memory_bytes
-    }
-
-    fn is_wanted(&self) -> bool {
-        match &self.task {
-            Task::Check { responder, .. } => !responder.is_closed(),
-            Task::Hash { responder } => !responder.is_closed(),
-        }
-    }
-
-    fn begin(&mut self, now: Instant, is_paused: bool) -> JobAdmission {
-        let Task::Check { attempt, .. } = &self.task else {
-            return JobAdmission::Now;
-        };
-        let mut backoff = self.shared.backoff.lock();
-        if is_paused {
-            let is_known = backoff.is_known(attempt, now);
-            let unhashed = self.shared.unhashed.lock();
-            if unhashed.decision_for(attempt, is_known, now) != BackoffDecision::Allowed {
-                return JobAdmission::Later;
-            }
-        }
-        match backoff.begin(attempt, now) {
-            BackoffDecision::Allowed => JobAdmission::Now,
-            BackoffDecision::Later => JobAdmission::Later,
-            BackoffDecision::Blocked(by) => JobAdmission::Refused(LoginError::Blocked(by)),
-        }
-    }
-
-    fn postpone(&mut self) {
-        if let Task::Check { attempt, .. } = &self.task {
-            self.is_postponed = true;
-            let mut unhashed = self.shared.unhashed.lock();
-            unhashed.add_pending(attempt, Instant::now());
-        }
-    }
-
-    fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>> {
-        let Job { shared, task, .. } = &*self;
-        let Task::Check {
-            attempt, stored, ..
-        } = task
-        else {
-            return Some(self);
-        };
-        let Some(checked) = shared.lookup_cached(attempt, &self.password, stored.as_ref()) else {
-            return Some(self);
-        };
-        shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
-        if let Task::Check { responder, .. } = self.task {
-            // The receiver may have been cancelled.
-            let _ = responder.send(Ok(checked));
-        }
-        None
-    }
-
-    fn run(self: Box<Self>, waited: Duration) {
-        let shared = &self.shared;
-        shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
-        let started_at = Instant::now();
-        let record_duration = || {
-            let took = started_at.elapsed();
-            shared.metrics.hashing_seconds.observe(took.as_secs_f64());
-            let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-            shared
-                .counts
-                .hashing_nanos
-                .fetch_add(nanos, Ordering::Relaxed);
-        };
-        // The receiver may have been cancelled, so ignore errors of `send`.
-        match self.task {
-            Task::Check {
-                attempt,
-                stored,
-                responder,
-            } => {
-                if self.is_postponed {
-                    shared.unhashed.lock().release(&attempt, started_at);
-                }
-                let cached = shared.lookup_cached(&attempt, &self.password, stored.as_ref());
-                let checked = cached.unwrap_or_else(|| {
-                    let (password, stored) = (&self.password, stored.as_ref());
-                    let hash = stored.unwrap_or(&shared.decoy);
-                    let matches = password::verify(password, hash);
-                    let checked =
-                        shared.finish_attempt(&attempt, password, stored, matches, started_at);
-                    record_duration();
-                    (checked, Duration::ZERO)
-                });
-                let _ = responder.send(Ok(checked));
-            }
-            Task::Hash { responder } => {
-                let hash = shared.hash(&self.password);
-                record_duration();
-                let _ = responder.send(hash);
-            }
-        }
-    }
-
-    fn refuse(self: Box<Self>, error: LoginError) {
-        if let Task::Check { attempt, .. } = &self.task
-            && self.is_postponed
-        {
-            let now = Instant::now();
-            self.shared.backoff.lock().release(attempt, now);
-            self.shared.unhashed.lock().record_failure(attempt, now);
-        }
-        if !self.is_wanted() {
-            return;
-        }
-        let error = self.shared.count_error(error);
-        match self.task {
-            Task::Check { responder, .. } => {
-                let _ = responder.send(Err(error));
-            }
-            Task::Hash { responder } => {
-                let _ = responder.send(Err(error));
-            }
-        }
     }
 }

@@ -1,15 +1,18 @@
 //! A small pool of threads for hashing, with a memory budget and a short queue that is fair
 //! between tenants, sources and users.
 //!
-//! Any client can cause a password hash, which is expensive by design. So each thread has a CPU
-//! budget, and *pauses* when that is used up. A paused thread does not hash, but still responds to
-//! jobs whose result is cached. Otherwise a flood of guesses would delay clients that log in again.
+//! Any client can cause a password hash, which is expensive by design. So wrong passwords have a
+//! [budget](super::failure_budget), and a job is *paused* while that does not permit it. A paused
+//! job is not hashed, but still gets a cached result. Otherwise a flood of guesses would delay
+//! clients that log in again. Right passwords are limited only by the queue and the threads.
 //!
-//! The budget is the only limit: the threads have the priority of those that serve requests. With a
-//! lower one, a busy member would answer logins so late that clients lose their leases.
+//! The threads have the priority of those that serve requests. With a lower one, a busy member
+//! would answer logins so late that clients lose their leases.
 
 use super::LoginError;
+use super::failure_budget::{FailureBudget, Origin};
 use super::schedule::{self, AccountPath, Schedule, WITHIN_CLASS};
+use holdfast_auth::password::Hasher;
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
@@ -19,14 +22,18 @@ use std::time::{Duration, Instant};
 const FULL_CLASSES_MAX: usize = 4;
 /// What a job is charged when it starts, so that other threads serve other accounts meanwhile.
 const START_COST: Duration = Duration::from_millis(1);
-/// How often postponed jobs are checked again. They may wait for a job of another pool, whose end
-/// does not wake this pool's threads.
+/// How often postponed jobs are checked again. They may wait for the budget, or for a job of
+/// another pool, whose end does not wake this pool's threads.
 const BEGIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A thread frees its memory for hashing after this time without a job.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A job of the pool. It also reports its result.
 pub(super) trait PoolJob: Send {
     /// The accounts for scheduling.
     fn account_path(&self) -> AccountPath;
+    /// Who pays if the password is wrong; `None` for a new password, which cannot be wrong.
+    fn origin(&self) -> Option<Origin>;
     /// Memory that the job needs while it runs.
     fn memory_bytes(&self) -> u64;
     /// Whether the result is still wanted.
@@ -34,13 +41,14 @@ pub(super) trait PoolJob: Send {
     /// Whether the job may run now. After [`JobAdmission::Now`], it is always run, refused, or
     /// completed from the cache. `is_paused` says that only the cache would be tried.
     fn begin(&mut self, now: Instant, is_paused: bool) -> JobAdmission;
-    /// Notes that a paused thread found no result in the cache, and returns the job to the queue.
+    /// Notes that the job is paused and has no cached result, so that it returns to the queue.
     fn postpone(&mut self) {}
     /// Reports the result if no hashing is needed; otherwise returns the job. Called after
     /// [`JobAdmission::Now`].
     fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>>;
-    /// Runs the job and reports the result. `waited` is the time in the queue.
-    fn run(self: Box<Self>, waited: Duration);
+    /// Runs the job and reports the result. `waited` is the time in the queue. Returns whether a
+    /// wrong password was hashed.
+    fn run(self: Box<Self>, hasher: &mut Hasher, waited: Duration) -> bool;
     /// Reports an error without running the job. Also permitted after [`JobAdmission::Now`].
     fn refuse(self: Box<Self>, error: LoginError);
 }
@@ -63,43 +71,9 @@ pub(super) struct PoolLimits {
     pub(super) queue: usize,
     /// Maximum time in the queue.
     pub(super) queue_timeout: Duration,
-    /// Share of a core that each thread may use in the long run. It also applies while a core is
+    /// The cores that wrong passwords may use in the long run. That also applies while a core is
     /// idle, because hashing uses memory bandwidth and the core's other hyper-thread.
-    pub(super) share: f64,
-}
-
-/// CPU time that a thread may use at once after being idle: 250 hashes of 12 ms, or 85 of 35 ms.
-/// After a restart, all clients log in at once and must renew their leases.
-pub(super) const CPU_BURST: Duration = Duration::from_secs(3);
-
-/// Token bucket for the CPU time of a thread.
-pub(super) struct CpuBudget {
-    share: f64,
-    /// Remaining seconds. If negative, the thread must pause.
-    remaining_seconds: f64,
-    /// When `remaining_seconds` was last updated.
-    at: Instant,
-}
-
-impl CpuBudget {
-    pub(super) fn new(share: f64, now: Instant) -> CpuBudget {
-        CpuBudget {
-            share,
-            remaining_seconds: CPU_BURST.as_secs_f64(),
-            at: now,
-        }
-    }
-
-    /// Deducts used CPU time. Returns until when the thread must pause.
-    pub(super) fn spend(&mut self, used: Duration, now: Instant) -> Instant {
-        let gained = now.saturating_duration_since(self.at).as_secs_f64() * self.share;
-        self.remaining_seconds =
-            (self.remaining_seconds + gained).min(CPU_BURST.as_secs_f64()) - used.as_secs_f64();
-        self.at = now;
-        // A very small share must not cause an endless pause.
-        let pause_seconds = (-self.remaining_seconds / self.share.max(0.01)).clamp(0.0, 60.0);
-        now + Duration::from_secs_f64(pause_seconds)
-    }
+    pub(super) failure_cores: f64,
 }
 
 /// Current usage of a pool.
@@ -122,11 +96,11 @@ struct PoolShared {
     changed: Condvar,
 }
 
-#[derive(Default)]
 struct PoolState {
     /// The oldest first.
     queue: Vec<QueuedJob>,
     schedule: Schedule,
+    budget: FailureBudget,
     running: usize,
     running_memory_bytes: u64,
     stopped: bool,
@@ -135,9 +109,15 @@ struct PoolState {
 struct QueuedJob {
     job: Box<dyn PoolJob>,
     queued_at: Instant,
-    /// A paused thread found that the job needs hashing. It keeps its place until a thread may hash
-    /// again.
+    /// The job was paused, and needs hashing. It keeps its place until the budget permits that.
     is_admitted: bool,
+}
+
+/// A job that a thread has taken from the queue.
+struct TakenJob {
+    queued: QueuedJob,
+    /// Whether only the cache may be tried.
+    is_paused: bool,
 }
 
 /// Jobs to refuse after the lock is released.
@@ -160,7 +140,14 @@ impl Pool {
         let pool = Pool {
             shared: Arc::new(PoolShared {
                 limits,
-                state: Mutex::default(),
+                state: Mutex::new(PoolState {
+                    queue: Vec::new(),
+                    schedule: Schedule::default(),
+                    budget: FailureBudget::new(limits.failure_cores, Instant::now()),
+                    running: 0,
+                    running_memory_bytes: 0,
+                    stopped: false,
+                }),
                 changed: Condvar::new(),
             }),
         };
@@ -190,8 +177,7 @@ impl Pool {
                 state.enqueue(waiting, &self.shared.limits, &mut refused);
             }
         }
-        // Notify all threads, because a single one might be paused.
-        self.shared.changed.notify_all();
+        self.shared.changed.notify_one();
         refuse_all(refused);
     }
 
@@ -233,21 +219,17 @@ fn refuse_all(refused: RefusedJobs) {
 
 impl PoolShared {
     /// Waits for a job to run or for jobs to refuse. Returns neither when the pool has stopped.
-    fn wait_for_job(&self, paused_until: Instant, refused: &mut RefusedJobs) -> Option<QueuedJob> {
+    fn wait_for_job(&self, hasher: &mut Hasher, refused: &mut RefusedJobs) -> Option<TakenJob> {
         let mut state = self.state.lock();
         while !state.stopped {
-            let now = Instant::now();
-            let is_paused = now < paused_until;
-            let next = state.take_next_job(now, is_paused, &self.limits, refused);
+            let next = state.take_next_job(Instant::now(), &self.limits, refused);
             if next.is_some() || !refused.is_empty() {
                 return next;
             }
-            if is_paused {
-                self.changed.wait_until(&mut state, paused_until);
-            } else if state.queue.is_empty() {
-                self.changed.wait(&mut state);
-            } else {
+            if !state.queue.is_empty() {
                 self.changed.wait_for(&mut state, BEGIN_POLL_INTERVAL);
+            } else if self.changed.wait_for(&mut state, IDLE_TIMEOUT).timed_out() {
+                *hasher = Hasher::default();
             }
         }
         None
@@ -255,51 +237,56 @@ impl PoolShared {
 
     /// Main loop of a thread.
     fn run_thread(&self, thread_time: fn() -> Duration) {
-        let mut cpu_budget = CpuBudget::new(self.limits.share, Instant::now());
-        let mut paused_until = Instant::now();
+        let mut hasher = Hasher::default();
         loop {
             let mut refused = RefusedJobs::new();
-            let next = self.wait_for_job(paused_until, &mut refused);
+            let next = self.wait_for_job(&mut hasher, &mut refused);
             if next.is_none() && refused.is_empty() {
                 return;
             }
             refuse_all(refused);
-            let Some(QueuedJob {
+            let Some(TakenJob { queued, is_paused }) = next else {
+                continue;
+            };
+            let QueuedJob {
                 job,
                 queued_at,
                 is_admitted,
-            }) = next
-            else {
-                continue;
-            };
-            let (account_path, memory_bytes) = (job.account_path(), job.memory_bytes());
-            let mut used = Duration::ZERO;
-            // Try the cache, unless a paused thread has already done so for this job.
+            } = queued;
+            let account_path = job.account_path();
+            let memory_bytes = job.memory_bytes();
+            let origin = job.origin();
+            // Try the cache, unless that was done while the job was paused.
             let uncached = if is_admitted {
                 Some(job)
             } else {
                 job.respond_from_cache(queued_at.elapsed())
             };
-            // Hash the password. A paused thread must not, and returns the job to the queue.
             let mut postponed = None;
-            if let Some(mut job) = uncached {
-                if Instant::now() < paused_until {
+            let mut used = Duration::ZERO;
+            let mut is_wrong = false;
+            match uncached {
+                Some(mut job) if is_paused => {
                     job.postpone();
                     postponed = Some(QueuedJob {
                         job,
                         queued_at,
                         is_admitted: true,
                     });
-                } else {
-                    let cpu_time_before = thread_time();
-                    job.run(queued_at.elapsed());
-                    used = thread_time().saturating_sub(cpu_time_before);
-                    paused_until = cpu_budget.spend(used, Instant::now());
                 }
+                Some(job) => {
+                    let cpu_time_before = thread_time();
+                    is_wrong = job.run(&mut hasher, queued_at.elapsed());
+                    used = thread_time().saturating_sub(cpu_time_before);
+                }
+                None => {}
             }
             // Charge the CPU time, and release what `take_next_job` has reserved.
             let mut state = self.state.lock();
             state.schedule.charge(account_path, used);
+            if let Some(origin) = origin.filter(|_| is_wrong) {
+                state.budget.charge(origin, used, Instant::now());
+            }
             state.running -= 1;
             state.running_memory_bytes -= memory_bytes;
             let refused = match postponed {
@@ -368,25 +355,31 @@ impl PoolState {
         refused.extend(expired.map(|waiting| (waiting.job, LoginError::Busy)));
     }
 
-    /// Takes the next job that may run, and counts it as running; or refuses a job. A paused thread
-    /// (`is_paused`) gets only jobs that no thread has examined yet, the oldest first.
+    /// Takes the next job that may run, and counts it as running; or refuses a job. A paused job is
+    /// taken only once, for the cache.
     fn take_next_job(
         &mut self,
         now: Instant,
-        is_paused: bool,
         limits: &PoolLimits,
         refused: &mut RefusedJobs,
-    ) -> Option<QueuedJob> {
+    ) -> Option<TakenJob> {
         self.remove_expired(now, limits, refused);
-        let mut order: Vec<usize> = (0..self.queue.len()).collect();
-        if is_paused {
-            order.retain(|index| !self.queue[*index].is_admitted);
-        } else {
-            order.sort_by_cached_key(|index| {
-                self.schedule.rank(self.queue[*index].job.account_path())
+        self.budget.repay(now);
+        let candidates = self
+            .queue
+            .iter()
+            .enumerate()
+            .filter_map(|(index, waiting)| {
+                let origin = waiting.job.origin();
+                let is_paused = origin.is_some_and(|origin| !self.budget.permits(origin));
+                (!is_paused || !waiting.is_admitted).then_some((index, is_paused))
             });
-        }
-        for index in order {
+        let mut order = Vec::from_iter(candidates);
+        // Paused jobs need no hash, so they go first, in the order of their arrival.
+        order.sort_by_cached_key(|(index, is_paused)| {
+            (!is_paused).then(|| self.schedule.rank(self.queue[*index].job.account_path()))
+        });
+        for (index, is_paused) in order {
             let waiting = &mut self.queue[index];
             let in_use = self.running_memory_bytes;
             let memory_bytes = in_use.saturating_add(waiting.job.memory_bytes());
@@ -412,7 +405,10 @@ impl PoolState {
             }
             self.running += 1;
             self.running_memory_bytes = memory_bytes;
-            return Some(waiting);
+            return Some(TakenJob {
+                queued: waiting,
+                is_paused,
+            });
         }
         None
     }

@@ -96,6 +96,7 @@ impl Platform {
             limits: TenantLimits::new(),
             uid: TenantUid(rand::random()),
             accepts_platform_ca,
+            has_optional_certificates: false,
             now: 1,
             owner: None,
         })

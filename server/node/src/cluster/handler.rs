@@ -18,8 +18,8 @@ use holdfast_peer::{
 };
 use holdfast_proto::ServerExit;
 use holdfast_proto::peer::{
-    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, QuarantinesResponse,
-    RevocationsRequest, RevocationsResponse, UsageResponse,
+    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, ExtendedTokensResponse,
+    QuarantinesResponse, RevocationsRequest, RevocationsResponse, UsageResponse,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_state::{Command, IncomingState, Tenant, caller_from_bytes};
@@ -328,6 +328,10 @@ impl PeerHandler for PeerRequestHandler {
             let account = accounts.of_user(&tenant, request.account.into(), &caller);
             search.page(&account, request.cursor).await
         })
+    }
+
+    fn extended_tokens(&self) -> ExtendedTokensResponse {
+        self.node.extended_tokens()
     }
 
     fn usage(&self, tenants: Vec<u32>) -> ResponseFuture<'_, UsageResponse> {

@@ -44,6 +44,8 @@ pub struct Cluster {
     pub force_removed_by: OnceLock<String>,
     /// Warnings about expired or soon expiring certificates.
     pub expiry_warnings: Mutex<Vec<ExpiryWarning>>,
+    /// Set once the other members were asked for their extended tokens.
+    pub(super) has_extended_tokens: tokio::sync::OnceCell<()>,
     /// The results of verifications and backups.
     pub findings: Mutex<HealthFindings>,
     /// The tenants in quarantine on this member. A poll updates it shortly after each change.
@@ -110,6 +112,7 @@ impl Cluster {
             is_revoked: AtomicBool::new(false),
             force_removed_by: OnceLock::new(),
             expiry_warnings: Mutex::default(),
+            has_extended_tokens: tokio::sync::OnceCell::new(),
             findings: Mutex::default(),
             quarantined: watch::Sender::default(),
             peer_quarantines: Mutex::default(),

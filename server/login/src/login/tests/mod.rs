@@ -11,7 +11,7 @@ use holdfast_runtime::threads::thread_time;
 /// Longer than any operation here takes on a busy machine.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// CPU time after which a thread makes its longest pause, which is a minute.
+/// A debt that outlasts any test.
 const EXHAUSTING_CPU_TIME: Duration = Duration::from_secs(3600);
 
 const ONE_THREAD: PoolLimits = PoolLimits {
@@ -19,7 +19,7 @@ const ONE_THREAD: PoolLimits = PoolLimits {
     memory_bytes: 1,
     queue: 64,
     queue_timeout: LONG_TIMEOUT,
-    share: 0.2,
+    failure_cores: 0.2,
 };
 
 fn address(number: u32) -> SocketAddr {
@@ -43,7 +43,9 @@ fn logins() -> Arc<Logins> {
 
 /// The hash of the password `right`.
 fn stored() -> PasswordHash {
-    password::hash_argon2id(b"right", [7; 16], &HashParams::default()).unwrap()
+    Hasher::default()
+        .hash(b"right", [7; 16], &HashParams::default())
+        .unwrap()
 }
 
 /// A lower bound for the duration of a hash: a quarter of its CPU time. It holds under any load.
@@ -96,7 +98,7 @@ async fn only_the_stored_password_is_accepted() {
         .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
         .await
         .unwrap();
-    assert!(password::verify(b"new", &made));
+    assert!(Hasher::default().verify(b"new", &made));
     let again = logins
         .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
         .await
@@ -121,7 +123,7 @@ async fn a_successful_login_upgrades_an_imported_hash() {
         panic!("not right, or not made anew");
     };
     assert!(!password::needs_upgrade(&fresh));
-    assert!(password::verify(b"U*U", &fresh));
+    assert!(Hasher::default().verify(b"U*U", &fresh));
 }
 
 #[tokio::test]
@@ -293,7 +295,7 @@ async fn a_flood_leaves_room_for_others() {
     }
 }
 
-/// Logins whose only thread has used up its CPU budget, on a login of `ann` with `hash`.
+/// Logins whose budget is used up, after a login of `ann` with `hash`.
 async fn paused_logins(hash: &PasswordHash) -> Arc<Logins> {
     thread_local!(static TIME: std::cell::Cell<Duration> = Default::default());
     let clock = || TIME.replace(TIME.get() + EXHAUSTING_CPU_TIME);
@@ -301,10 +303,12 @@ async fn paused_logins(hash: &PasswordHash) -> Arc<Logins> {
     Arc::get_mut(&mut logins).unwrap().pool = Pool::with_clock(ONE_THREAD, clock).unwrap();
     let first = try_password(&logins, "ann", 1, "right", Some(hash.clone())).await;
     assert_eq!(first, Ok(true));
+    let guess = try_password(&logins, "ann", 1, "wrong", Some(hash.clone())).await;
+    assert_eq!(guess, Ok(false));
     logins
 }
 
-/// Starts a login from address 2, and cancels it after the paused thread has had its turn. Returns
+/// Starts a login from address 2, and cancels it after it was compared with the cache. Returns
 /// the result, if there was one by then.
 async fn login_that_times_out(
     logins: &Logins,
@@ -334,7 +338,7 @@ async fn a_login_that_times_out_in_the_queue_is_no_failed_login() {
     assert_eq!(logins.stats().blocked_user, 0);
 }
 
-/// A paused thread answers only a right password, so no answer reveals a wrong guess.
+/// A paused job gets an answer only for a right password, so no answer reveals a wrong guess.
 #[tokio::test]
 async fn cancelled_guesses_are_not_compared_with_the_cache_without_limit() {
     let hash = stored();

@@ -1,4 +1,5 @@
-use super::super::pool::{CPU_BURST, CpuBudget, PoolUsage};
+use super::super::failure_budget::{DEBT_MAX, Origin};
+use super::super::pool::{JobAdmission, PoolJob, PoolUsage};
 use super::*;
 use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
@@ -26,6 +27,7 @@ struct TestJob {
     wanted: bool,
     /// Whether the job needs no hashing.
     is_cached: bool,
+    is_wrong: bool,
     /// The job can begin only when this is set.
     ready: Arc<AtomicBool>,
     /// CPU time that the job uses.
@@ -42,6 +44,14 @@ impl PoolJob for TestJob {
             is_root: false,
         };
         AccountPath::new(TenantId(self.tenant), class, self.source.into(), 0)
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        Some(Origin {
+            tenant: TenantId(self.tenant),
+            source: self.source.into(),
+            is_known: self.trusted,
+        })
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -68,13 +78,14 @@ impl PoolJob for TestJob {
         Some(self)
     }
 
-    fn run(self: Box<Self>, _: Duration) {
+    fn run(self: Box<Self>, _: &mut Hasher, _: Duration) -> bool {
         THREAD_TIME.set(THREAD_TIME.get() + self.cpu_time);
         self.seen.send(JobEvent::Ran(self.name)).unwrap();
         if let Some(end) = self.end {
             // Dropping the sender also ends the job.
             let _ = end.recv_timeout(LONG_TIMEOUT);
         }
+        self.is_wrong
     }
 
     fn refuse(self: Box<Self>, error: LoginError) {
@@ -96,7 +107,7 @@ impl TestPool {
             memory_bytes,
             queue,
             queue_timeout,
-            share: 1.0,
+            failure_cores: 1.0,
         })
     }
 
@@ -119,6 +130,7 @@ impl TestPool {
             trusted: false,
             wanted: true,
             is_cached: false,
+            is_wrong: false,
             ready: Arc::new(AtomicBool::new(true)),
             cpu_time: Duration::ZERO,
             seen: self.event_sender.clone(),
@@ -314,35 +326,38 @@ fn a_stopped_pool_finishes_only_what_runs() {
 }
 
 #[test]
-fn a_new_job_does_not_wait_for_a_paused_thread() {
-    let fixture = TestPool::with(PoolLimits {
-        threads: 2,
-        memory_bytes: 100,
-        queue: 64,
-        queue_timeout: LONG_TIMEOUT,
-        share: 0.01,
-    });
-    let mut expensive = fixture.job("tiring", 1, 1);
-    expensive.cpu_time = EXHAUSTING_CPU_TIME;
-    fixture.pool.submit(Box::new(expensive));
-    assert_eq!(fixture.ran(), "tiring");
-    // Repeat this often: waking only the paused thread would be noticed only if the other thread is
-    // asleep again.
-    for _ in 0..1_000 {
-        while fixture.pool.usage().running > 0 {
-            std::thread::sleep(Duration::from_micros(50));
-        }
-        fixture.submit("next", 2);
-        let seen = fixture.seen.recv_timeout(LONG_TIMEOUT / 2);
-        assert_eq!(seen, Ok(JobEvent::Ran("next")));
+fn right_passwords_never_pause() {
+    let fixture = TestPool::with(ONE_THREAD);
+    for _ in 0..3 {
+        let mut right = fixture.job("right", 1, 1);
+        right.cpu_time = EXHAUSTING_CPU_TIME;
+        fixture.pool.submit(Box::new(right));
+        assert_eq!(fixture.ran(), "right");
     }
 }
 
-/// A pool with one thread, which is charged `cpu_time` when the returned sender is dropped.
+#[test]
+fn wrong_passwords_of_one_tenant_do_not_pause_another() {
+    let (fixture, hold) = with_an_expensive_job(EXHAUSTING_CPU_TIME);
+    drop(hold);
+    fixture.submit("paused", 2);
+    let mut other = fixture.job("other tenant", 1, 1);
+    other.tenant = 2;
+    fixture.pool.submit(Box::new(other));
+    assert_eq!(fixture.ran(), "other tenant");
+    fixture.pool.stop();
+    assert_eq!(
+        fixture.next(),
+        JobEvent::Refused("paused", LoginError::Stopping)
+    );
+}
+
+/// A pool with one thread, where a wrong password costs `cpu_time` when the sender is dropped.
 fn with_an_expensive_job(cpu_time: Duration) -> (TestPool, mpsc::Sender<()>) {
     let fixture = TestPool::with(ONE_THREAD);
     let mut expensive = fixture.job("tiring", 1, 1);
     expensive.cpu_time = cpu_time;
+    expensive.is_wrong = true;
     let hold = fixture.hold_job(expensive);
     assert_eq!(fixture.ran(), "tiring");
     (fixture, hold)
@@ -350,7 +365,7 @@ fn with_an_expensive_job(cpu_time: Duration) -> (TestPool, mpsc::Sender<()>) {
 
 /// After a restart, many clients log in with the same password and must renew their leases.
 #[test]
-fn a_paused_thread_still_responds_from_the_cache() {
+fn a_paused_job_still_gets_a_cached_result() {
     let (fixture, hold) = with_an_expensive_job(EXHAUSTING_CPU_TIME);
     drop(hold);
     fixture.submit("unknown", 1);
@@ -369,11 +384,11 @@ fn a_paused_thread_still_responds_from_the_cache() {
     );
 }
 
-/// Guesses that a paused thread has examined do not delay known clients.
+/// Guesses that were examined while they were paused do not delay known clients.
 #[test]
 fn jobs_examined_during_a_pause_do_not_delay_trusted_ones() {
-    // The thread will pause for 200 ms.
-    let (fixture, hold) = with_an_expensive_job(CPU_BURST + Duration::from_millis(40));
+    // Unknown sources will pause for 200 ms.
+    let (fixture, hold) = with_an_expensive_job(DEBT_MAX + Duration::from_millis(40));
     for _ in 0..20 {
         fixture.submit("guess", 2);
     }
@@ -384,30 +399,6 @@ fn jobs_examined_during_a_pause_do_not_delay_trusted_ones() {
     drop(hold);
     let first = [fixture.ran(), fixture.ran(), fixture.ran()];
     assert_eq!(first, ["trusted", "guess", "other"]);
-}
-
-/// Continuous hashing gets its share of the CPU in the long run. A burst runs without a pause.
-#[test]
-fn a_thread_pauses_in_proportion_to_its_cpu_time() {
-    let (begin, job) = (Instant::now(), Duration::from_millis(25));
-    let mut cpu_budget = CpuBudget::new(0.2, begin);
-    let (mut now, mut used, mut at_once) = (begin, Duration::ZERO, 0);
-    while now < begin + Duration::from_secs(1_000) {
-        now += job;
-        used += job;
-        let paused_until = cpu_budget.spend(job, now);
-        if paused_until <= now && now < begin + Duration::from_secs(10) {
-            at_once += 1;
-        }
-        now = now.max(paused_until);
-    }
-    let share = used.as_secs_f64() / 1_000.0;
-    assert!((0.19..0.21).contains(&share), "{share}");
-    assert!((120..200).contains(&at_once), "{at_once}");
-    // A long idle time does not permit more than one burst.
-    now += Duration::from_secs(3600);
-    let paused_until = cpu_budget.spend(Duration::from_secs(4), now);
-    assert!(paused_until > now + Duration::from_secs(2));
 }
 
 #[test]
@@ -448,7 +439,7 @@ fn floods_of_many_tenants_displace_no_login_and_leave_room() {
     fixture.pool.stop();
 }
 
-/// The CPU budget limits hashing. With a lower priority, a busy member would not even get that.
+/// With a lower priority, a busy member would answer logins too late.
 #[test]
 fn passwords_are_hashed_at_the_priority_of_requests() {
     static NICENESS: Mutex<Option<i32>> = Mutex::new(None);
