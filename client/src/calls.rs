@@ -50,6 +50,9 @@ impl Client {
         /// Registers a tenant's client CAs, with proof that the caller has their keys.
         tenants.tenant_register_client_cas(TenantRegisterClientCasRequest)
             -> TenantRegisterClientCasResponse;
+        /// Gives or withdraws the consent of the caller's tenant to clients without a certificate.
+        tenants.tenant_set_optional_certificates(TenantSetOptionalCertificatesRequest)
+            -> TenantSetOptionalCertificatesResponse;
         /// Replaces the client CAs of the caller's tenant.
         tenants.tenant_set_client_cas(TenantSetClientCasRequest)
             -> TenantSetClientCasResponse;

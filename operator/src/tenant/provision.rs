@@ -32,6 +32,7 @@ pub(super) async fn ensure_tenant(fleet: &Fleet, binding: &mut Binding) -> Resul
                 limits: Limits::new(),
                 client_ca_pem: ca.cert_pem().to_owned(),
                 owner: None,
+                certificates_optional: false,
             };
             require_tenant(client.tenant_create(&request).await?.tenant)?
         }
@@ -98,6 +99,7 @@ pub(super) async fn configure(
             reset_limits,
             client_url: Some(url),
             owner: None,
+            certificates_optional: None,
         };
         let cluster = &binding.cluster;
         let client = fleet.context.cluster_client(cluster).await?;

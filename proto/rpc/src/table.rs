@@ -154,6 +154,7 @@ table! {
         TenantGetOwn "TenantGetOwn": Unary, Duty(Monitoring), Management, Voters, Reads, Ordinary, Own, Safe, ["tenant/get-own"];
         TenantCertificates "TenantCertificates": Unary, Duty(Monitoring), Management, Voters, Reads, Ordinary, Own, Safe, ["tenant/certificates"];
         TenantSetClientCas "TenantSetClientCas": Unary, TenantAdmin, Management, Voters, Changes, Administration, Own, Unsafe, ["tenant/set-client-cas"];
+        TenantSetOptionalCertificates "TenantSetOptionalCertificates": Unary, TenantAdmin, Management, Voters, Changes, Administration, Own, Unsafe, ["tenant/set-optional-certificates"];
         TenantAudit "TenantAudit": ServerStream, Duty(Auditor), Management, Voters, Reads, Administration, Own, Safe, ["tenant/audit"];
     }
     "holdfast.admin.v1.Access" {

@@ -68,9 +68,8 @@ const INLINE_COMMANDS: usize = 16;
 /// How long shutdown waits for the last audit records.
 pub(crate) const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Long-term share of CPU time for password hashing. On two cores, that is ten logins per second if
-/// a hash takes 12 ms, and three on a slow virtual machine, where it takes 35 ms.
-const HASHING_SHARE: f64 = 0.06;
+/// Long-term share of CPU time for wrong passwords: 2.7 a second on two cores.
+const WRONG_PASSWORDS_SHARE: f64 = 0.06;
 
 /// A node, and the objects that must live as long as it does.
 pub(crate) struct Booted {
@@ -341,7 +340,7 @@ fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootE
     Logins::new(LoginOptions {
         memory_bytes: config.login_memory_bytes,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
-        share_of_cores: HASHING_SHARE,
+        share_of_cores: WRONG_PASSWORDS_SHARE,
         params: HashParams::default(),
         metrics: metrics.hashing.clone(),
     })

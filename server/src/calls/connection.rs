@@ -11,7 +11,7 @@ use holdfast_auth::{Caller, Denied, IssuingCa, User, token::OidcToken};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
 use holdfast_connections::large_responses::ResponseReservation;
-use holdfast_connections::listen::ConnectionPermit;
+use holdfast_connections::listen::{ConnectionPermit, Slot};
 use holdfast_connections::scheduler::ConnectionTasks;
 use holdfast_consensus::Failure;
 use holdfast_login::oidc::IssuerRules;
@@ -70,6 +70,8 @@ pub(crate) struct Connection {
     pub(crate) payer: Mutex<Arc<Payer>>,
     /// Weak, because the slot is free when the socket closes, even if a call still runs.
     pub(crate) permit: Weak<Mutex<ConnectionPermit>>,
+    /// Held by a connection that has omitted its certificate, until it counts for a user.
+    pub(crate) login_slot: Mutex<Option<Slot>>,
 }
 
 impl Connection {
@@ -231,10 +233,10 @@ impl Connection {
         Ok(())
     }
 
-    /// The connection's permit, while it counts for `--max-connections-per-source`.
+    /// The connection's permit, while it counts for its address.
     fn permit_of_source(&self) -> Option<Arc<Mutex<ConnectionPermit>>> {
         let permit = self.permit.upgrade()?;
-        let counts = permit.lock().counts_for_source();
+        let counts = permit.lock().counts_for_source() || self.login_slot.lock().is_some();
         counts.then_some(permit)
     }
 
@@ -252,6 +254,7 @@ impl Connection {
             let charge = payer.account.try_take(Resource::Connections, 1);
             *payer.connection.lock() = Some(charge.map_err(over_share)?);
             permit.lock().leave_source();
+            *self.login_slot.lock() = None;
         }
         Ok(())
     }

@@ -268,6 +268,9 @@ pub(crate) fn serve(
         Rpc::TenantRegisterClientCas => unary!(TenantsService::tenant_register_client_cas),
         Rpc::TenantCertificates => unary!(TenantsService::tenant_certificates),
         Rpc::TenantGetOwn => unary!(TenantsService::tenant_get_own),
+        Rpc::TenantSetOptionalCertificates => {
+            unary!(TenantsService::tenant_set_optional_certificates)
+        }
         Rpc::TenantSetClientCas => unary!(TenantsService::tenant_set_client_cas),
         Rpc::AccessExport => unary!(AccessService::export),
         Rpc::AccessApply => unary!(AccessService::apply),

@@ -18,4 +18,3 @@ mod tenants;
 mod watch;
 
 pub(crate) use admin::repeat_future_rotations;
-pub(crate) use auth::passwords::has_reusable_token;

@@ -372,7 +372,9 @@ fn cluster_tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send
     let (members, leader, corruption) = (node.clone(), node.clone(), node.clone());
     let (contacts, votes) = (node.clone(), node.clone());
     let (forced, repairs) = (node.clone(), node.clone());
+    let tokens = node.clone();
     vec![
+        Box::pin(async move { cluster::follow_extended_tokens(&tokens).await }),
         Box::pin(async move { members.follow_members().await }),
         Box::pin(async move { cluster::watch_leader(&leader).await }),
         Box::pin(async move { cluster::discover_peers(&contacts).await }),

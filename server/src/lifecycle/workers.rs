@@ -6,7 +6,8 @@ use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
 use crate::security::tenants::TenantConnections;
 use holdfast_connections::listen::{
-    AcceptedConnection, Acceptor, AcceptorOptions, BoundSockets, ListenerPurpose, PendingHandshakes,
+    AcceptedConnection, Acceptor, AcceptorOptions, BoundSockets, ListenerPurpose,
+    PendingHandshakes, Slots,
 };
 use holdfast_node::Node;
 use holdfast_runtime::diagnostics::LogLimiter;
@@ -35,6 +36,8 @@ impl Workers {
             tenants,
             away_clients: AwayClients::default(),
             handshakes: PendingHandshakes::new(node.config.max_pending_handshakes),
+            // The accounts of authenticated clients share the other seven eighths.
+            awaiting_login: Slots::new(node.config.max_connections / 8),
             refusals: LogLimiter::per_second(1),
         });
         let started =

@@ -15,13 +15,13 @@ use crate::calls::payer::Payer;
 use crate::gateway::Upgraded;
 use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
-use crate::security::client_identity::ClientIdentity;
+use crate::security::client_identity::{ClientIdentity, is_certificate_optional};
 use crate::security::tenants::{self, TenantConnections};
 use crate::security::tls::ListenerTls;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::listen::{
-    self, AcceptedConnection, ConnectionPermit, ListenerPurpose, PendingHandshakes, TlsMode,
+    self, AcceptedConnection, ConnectionPermit, ListenerPurpose, PendingHandshakes, Slots, TlsMode,
 };
 use holdfast_connections::scheduler::{ConnectionTasks, Scheduler};
 use holdfast_node::admission::accounts::blocking_threads;
@@ -89,6 +89,8 @@ pub(crate) struct WorkerContext {
     pub(crate) probe: Arc<NodeProbe>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) handshakes: PendingHandshakes,
+    /// The connections that have omitted their certificate, until their clients log in.
+    pub(crate) awaiting_login: Slots,
     pub(crate) tenants: Arc<TenantConnections>,
     pub(crate) away_clients: AwayClients,
     /// Rate limit for log lines about clients that are rejected after the handshake.
@@ -194,9 +196,12 @@ async fn handle_connection(
         return;
     };
     let address = accepted.peer;
+    let node = &context.node;
+    let is_for_clients = listener.apis.purpose == ListenerPurpose::Clients;
     let established = listen::establish(
         accepted,
         listener.tls_mode(),
+        |host| is_for_clients && is_certificate_optional(node, host),
         context.node.config.tls_handshake_timeout,
         &context.handshakes,
         &context.metrics.connections,
@@ -206,12 +211,21 @@ async fn handle_connection(
         return;
     };
     let identity = identity.map(Arc::new);
-    let node = &context.node;
-    let (certificate, host) = (identity.as_deref(), stream.requested_host());
-    let client = identify(&context, &worker, listener, address, certificate, host);
+    let client = identify(
+        &context,
+        &worker,
+        listener,
+        address,
+        identity.as_deref(),
+        &stream,
+    );
     let Some(client) = client else {
         return;
     };
+    let awaiting_login = client
+        .omits_certificate
+        .then(|| context.awaiting_login.take(address));
+    let (login_slot, evicted) = awaiting_login.unzip();
     // This precedes the choice of the account, because a tenant's users arrive last in a move.
     let away_grace = context
         .away_clients
@@ -250,8 +264,23 @@ async fn handle_connection(
         drain: Drain::default(),
         payer: Mutex::new(payer),
         permit: listener.movable_permit(&permit),
+        login_slot: Mutex::new(login_slot),
     });
-    serve(&context, listener, stream, &connection, client, away_grace).await;
+    let served = std::pin::pin!(serve(
+        &context,
+        listener,
+        stream,
+        &connection,
+        client,
+        away_grace
+    ));
+    let Some(evicted) = evicted else {
+        return served.await;
+    };
+    tokio::select! {
+        () = served => {}
+        () = evicted => context.metrics.connections.count_refused("no_login"),
+    }
 }
 
 /// Serves a connection until it ends, or must be closed. For `away_grace`, see
@@ -417,13 +446,19 @@ fn identify(
     listener: &Listener,
     client_address: Option<SocketAddr>,
     certificate: Option<&CertificateIdentity>,
-    host: Option<&str>,
+    stream: &listen::Stream,
 ) -> Option<ClientIdentity> {
     let node = &context.node;
     if let Some((user, _)) = &listener.user {
         return Some(ClientIdentity::fixed(node, user.clone()));
     }
-    let reason = match ClientIdentity::find(node, certificate, host) {
+    let tls = listener.tls.as_ref().filter(|_| stream.is_tls());
+    let is_requested = tls.is_some_and(|it| it.tls.requests_certificates());
+    let found = match certificate {
+        None if is_requested => ClientIdentity::without_certificate(node, stream.requested_host()),
+        _ => ClientIdentity::find(node, certificate, stream.requested_host()),
+    };
+    let reason = match found {
         Ok(client) => return Some(client),
         Err(reason) => reason,
     };

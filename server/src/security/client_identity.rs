@@ -23,6 +23,8 @@ pub(crate) struct ClientIdentity {
     pub(crate) tenant_name: Arc<str>,
     /// Whether a certificate of the platform's CA has named the tenant.
     pub(crate) is_by_platform_ca: bool,
+    /// Whether the listener asks for certificates, and the client has presented none.
+    pub(crate) omits_certificate: bool,
     /// Whether the tenant was selected only by its name in the host name, and not by its UID or a
     /// certificate.
     is_by_name: bool,
@@ -51,6 +53,7 @@ impl ClientIdentity {
             tenant: node.state.default_tenant.clone(),
             tenant_name: node.state.default_tenant.name(),
             is_by_platform_ca: false,
+            omits_certificate: false,
             is_by_name: false,
             user: CertifiedUser::OfTenant(Some(user)),
             certificate: None,
@@ -113,11 +116,34 @@ impl ClientIdentity {
             tenant: found.tenant,
             tenant_name: found.name,
             is_by_platform_ca,
+            omits_certificate: false,
             is_by_name: found.is_by_name,
             user,
             certificate: account_name,
             certificate_ids,
             was_revoked,
+        })
+    }
+
+    /// A client that has connected to `host` without the certificate that the listener asks for.
+    ///
+    /// # Errors
+    /// The connection must be rejected, because `host` is not the name of a tenant that permits
+    /// this. That can have changed since the handshake began.
+    pub(crate) fn without_certificate(
+        node: &Node,
+        host: Option<&str>,
+    ) -> Result<ClientIdentity, String> {
+        let client = ClientIdentity::find(node, None, host)?;
+        if !has_optional_certificates(node, client.tenant.id) {
+            return Err(format!(
+                "tenant {:?} requires a certificate",
+                client.tenant_name
+            ));
+        }
+        Ok(ClientIdentity {
+            omits_certificate: true,
+            ..client
         })
     }
 
@@ -182,6 +208,21 @@ impl ClientIdentity {
         };
         identity.with_selection(selection)
     }
+}
+
+/// Whether a tenant accepts clients without a certificate. The platform's own tenant never does.
+pub(crate) fn has_optional_certificates(node: &Node, id: TenantId) -> bool {
+    let registry = node.state.tenants.registry();
+    let is_on = registry
+        .get(id)
+        .is_some_and(|it| it.optional_certificates.is_on());
+    is_on && id != TenantId::DEFAULT
+}
+
+/// Whether `host` is the name of a tenant that accepts clients without a certificate.
+pub(crate) fn is_certificate_optional(node: &Node, host: &str) -> bool {
+    let named = named_by_host(node, Some(host)).ok().flatten();
+    named.is_some_and(|named| has_optional_certificates(node, named.tenant.id))
 }
 
 fn issuing_ca(certificate: &CertificateIdentity) -> Result<IssuingCa, String> {

@@ -1,7 +1,7 @@
 //! Applies changes of tenants to connections: which CAs sign their client certificates, and which
 //! connections must end.
 
-use super::client_identity::ClientIdentity;
+use super::client_identity::{ClientIdentity, has_optional_certificates};
 use holdfast_certs::{CaError, OwnedCas};
 use holdfast_login::tenant_identity::owned_ca;
 use holdfast_node::Node;
@@ -220,6 +220,8 @@ pub(crate) fn close_reason(
         Some("its tenant was renamed")
     } else if client.is_by_platform_ca && !accepts_platform_ca() {
         Some("its tenant no longer accepts the platform's CA")
+    } else if client.omits_certificate && !has_optional_certificates(node, tenant.id) {
+        Some("its tenant now requires a certificate")
     } else {
         None
     }

@@ -1,14 +1,17 @@
 //! Basic authentication. The password is exchanged for a token by the handler of `Authenticate`.
 
 use super::store::GrpcHandlers;
-use crate::grpc::has_reusable_token;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use holdfast_login::unix_now;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tonic::Status;
+
+/// A remembered token is used again only if it outlasts the calls of one request.
+const TOKEN_REMAINING_SECS_MIN: u64 = 30;
 
 /// Caches the last login of a connection. v2 clients send their password with every request, and
 /// hashing it each time would be too slow.
@@ -75,7 +78,9 @@ pub(super) async fn authorize(
     if let Some(token) = last.token_for(credentials) {
         handlers.set_token(Some(token));
         let identity = connection.identify(&handlers.metadata);
-        if identity.is_ok_and(|identity| has_reusable_token(&identity, &login.name)) {
+        if identity.is_ok_and(|identity| {
+            identity.expires_at() > Some(unix_now() + TOKEN_REMAINING_SECS_MIN)
+        }) {
             return Ok(());
         }
         handlers.set_token(None);

@@ -31,6 +31,8 @@ mod rpcs;
 #[cfg(feature = "all")]
 mod switch;
 #[cfg(feature = "all")]
+mod token_lives;
+#[cfg(feature = "all")]
 mod tokens;
 #[cfg(feature = "all")]
 mod txn;

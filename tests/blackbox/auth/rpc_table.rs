@@ -560,6 +560,11 @@ fn valid_rows() -> Vec<Row> {
         admin::TenantSetClientCasRequest::default(),
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantSetOptionalCertificates",
+        Root,
+        admin::TenantSetOptionalCertificatesRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantAudit",
         Root,
         admin::TenantAuditRequest::default(),

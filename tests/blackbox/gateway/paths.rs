@@ -90,6 +90,7 @@ tenant/register-client-cas Tenants/TenantRegisterClientCas Root {"name":"x"}
 tenant/certificates Tenants/TenantCertificates Root {}
 tenant/get-own Tenants/TenantGetOwn Root {}
 tenant/set-client-cas Tenants/TenantSetClientCas Root {"client_ca_pem":"x"}
+tenant/set-optional-certificates Tenants/TenantSetOptionalCertificates Root {}
 tenant/audit Tenants/TenantAudit Root {}
 cluster/member/list Cluster/MemberList User {"linearizable":true}
 cluster/member/add Cluster/MemberAdd Root {"peerURLs":["http://127.0.0.1:1"],"isLearner":true}

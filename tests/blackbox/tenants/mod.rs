@@ -45,6 +45,8 @@ mod long_responses;
 mod metrics;
 #[cfg(feature = "all")]
 mod model;
+#[cfg(feature = "all")]
+mod optional_certificates;
 pub(crate) mod owners;
 #[cfg(feature = "all")]
 mod reflection;

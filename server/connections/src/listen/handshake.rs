@@ -7,19 +7,15 @@
 
 use super::acceptor::AcceptedConnection;
 use super::permit::ConnectionPermit;
+use super::slots::Slots;
 use super::stream::{Socket, Stream};
 use crate::metrics::ConnectionMetrics;
-use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, TcpOrUnix, accept};
+use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, TcpOrUnix, accept_by_host};
 use holdfast_runtime::diagnostics::LogLimiter;
-use holdfast_runtime::streams::SourceNetwork;
-use parking_lot::Mutex;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
 
 /// Log lines about failed handshakes per second.
 const LINES_PER_SECOND: u32 = 10;
@@ -27,118 +23,26 @@ const LINES_PER_SECOND: u32 = 10;
 /// Handshakes in progress on all workers. Clones share their state.
 #[derive(Clone)]
 pub struct PendingHandshakes {
-    shared: Arc<HandshakeLimiter>,
-}
-
-struct HandshakeLimiter {
-    max_handshakes: usize,
-    pending: Mutex<HandshakeTable>,
-    lines: LogLimiter,
-}
-
-#[derive(Default)]
-struct HandshakeTable {
-    next_id: u64,
-    count: usize,
-    /// The handshakes of each source by ID, and so the oldest first. The sender cancels the
-    /// handshake.
-    by_source: HashMap<Option<SourceNetwork>, BTreeMap<u64, oneshot::Sender<()>>>,
-    /// The sources by their number of handshakes, descending, and then by the ID of their oldest.
-    /// So the first entry names the handshake to evict.
-    ranking: BTreeMap<(Reverse<usize>, u64), Option<SourceNetwork>>,
-}
-
-impl HandshakeTable {
-    /// Adds a handshake, or removes and returns it if `cancel` is `None`.
-    fn set(
-        &mut self,
-        source: Option<SourceNetwork>,
-        id: u64,
-        cancel: Option<oneshot::Sender<()>>,
-    ) -> Option<oneshot::Sender<()>> {
-        let rank = |handshakes: &BTreeMap<u64, _>| {
-            Some((Reverse(handshakes.len()), *handshakes.keys().next()?))
-        };
-        let handshakes = self.by_source.entry(source).or_default();
-        if let Some(before) = rank(handshakes) {
-            self.ranking.remove(&before);
-        }
-        self.count -= handshakes.len();
-        let removed = match cancel {
-            Some(cancel) => handshakes.insert(id, cancel),
-            None => handshakes.remove(&id),
-        };
-        self.count += handshakes.len();
-        match rank(handshakes) {
-            Some(after) => drop(self.ranking.insert(after, source)),
-            None => drop(self.by_source.remove(&source)),
-        }
-        removed
-    }
+    slots: Slots,
+    lines: Arc<LogLimiter>,
 }
 
 impl PendingHandshakes {
     /// Allows `max_handshakes` concurrent handshakes, at least one.
     pub fn new(max_handshakes: usize) -> PendingHandshakes {
         PendingHandshakes {
-            shared: Arc::new(HandshakeLimiter {
-                max_handshakes: max_handshakes.max(1),
-                pending: Mutex::default(),
-                lines: LogLimiter::per_second(LINES_PER_SECOND),
-            }),
+            slots: Slots::new(max_handshakes),
+            lines: Arc::new(LogLimiter::per_second(LINES_PER_SECOND)),
         }
-    }
-
-    /// Registers a handshake, and evicts another one at the limit. The receiver resolves if the new
-    /// handshake is evicted in turn.
-    fn begin<'a>(
-        &'a self,
-        source: Option<SourceNetwork>,
-        metrics: &'a ConnectionMetrics,
-    ) -> (HandshakeSlot<'a>, oneshot::Receiver<()>) {
-        let (evict, evicted) = oneshot::channel();
-        let mut pending = self.shared.pending.lock();
-        let id = pending.next_id;
-        pending.next_id += 1;
-        let oldest = match pending.ranking.first_key_value() {
-            Some((&(_, oldest), &busiest_source))
-                if pending.count >= self.shared.max_handshakes =>
-            {
-                pending.set(busiest_source, oldest, None)
-            }
-            _ => None,
-        };
-        pending.set(source, id, Some(evict));
-        drop(pending);
-        if let Some(oldest) = oldest {
-            // The oldest handshake may have ended in the meantime.
-            let _ = oldest.send(());
-        }
-        metrics.count_handshake_start();
-        (
-            HandshakeSlot {
-                shared: &self.shared,
-                metrics,
-                source,
-                id,
-            },
-            evicted,
-        )
     }
 }
 
-/// A slot among the handshakes in progress.
-struct HandshakeSlot<'a> {
-    shared: &'a HandshakeLimiter,
-    metrics: &'a ConnectionMetrics,
-    source: Option<SourceNetwork>,
-    id: u64,
-}
+/// Counts a handshake as pending until it is dropped.
+struct CountedHandshake<'a>(&'a ConnectionMetrics);
 
-impl Drop for HandshakeSlot<'_> {
+impl Drop for CountedHandshake<'_> {
     fn drop(&mut self) {
-        self.shared.pending.lock().set(self.source, self.id, None);
-        self.metrics.count_handshake_end();
+        self.0.count_handshake_end();
     }
 }
 
@@ -187,10 +91,11 @@ pub enum TlsMode<'a> {
 /// Establishes a connection on the current runtime. With TLS this takes a handshake, which also
 /// returns the client's identity if certificates are requested; plaintext clients only have to send
 /// a byte. Returns `None` if that fails or exceeds `timeout`; the socket is then closed, and the
-/// failure counted and logged.
+/// failure counted and logged. For `is_optional`, see [`accept_by_host`].
 pub async fn establish(
     incoming: AcceptedConnection,
     tls_mode: TlsMode<'_>,
+    is_optional: impl FnOnce(&str) -> bool,
     timeout: Duration,
     pending: &PendingHandshakes,
     metrics: &ConnectionMetrics,
@@ -201,18 +106,20 @@ pub async fn establish(
         permit,
         ..
     } = incoming;
-    let (_slot, evicted) = pending.begin(peer.map(|peer| SourceNetwork::of(peer.ip())), metrics);
+    let (_slot, evicted) = pending.slots.take(peer);
+    metrics.count_handshake_start();
+    let _counted = CountedHandshake(metrics);
     let result = tokio::select! {
         // Boxed, because this future is part of each connection's task, which outlives the
         // handshake.
-        result = Box::pin(connect(stream, tls_mode)) => result,
+        result = Box::pin(connect(stream, tls_mode, is_optional)) => result,
         () = tokio::time::sleep(timeout) => Err(Rejection::TimedOut),
-        _ = evicted => Err(Rejection::Evicted),
+        () = evicted => Err(Rejection::Evicted),
     };
     match result {
         Ok((stream, identity)) => Some((stream, identity, permit)),
         Err(rejection) => {
-            report_rejection(&rejection, peer, &pending.shared.lines, metrics);
+            report_rejection(&rejection, peer, &pending.lines, metrics);
             None
         }
     }
@@ -221,6 +128,7 @@ pub async fn establish(
 async fn connect(
     socket: Socket,
     tls_mode: TlsMode<'_>,
+    is_optional: impl FnOnce(&str) -> bool,
 ) -> Result<(Stream, Option<CertificateIdentity>), Rejection> {
     let (socket, tls) = match socket {
         Socket::Tcp(stream) => {
@@ -250,7 +158,7 @@ async fn connect(
     let Some(tls) = tls else {
         return Ok((Stream::Plain(socket), None));
     };
-    let (stream, identity) = accept(tls, socket).await?;
+    let (stream, identity) = accept_by_host(tls, socket, is_optional).await?;
     Ok((Stream::Tls(Box::new(stream)), identity))
 }
 
@@ -290,28 +198,6 @@ fn report_rejection(
             error = %rejection,
             held_back,
             "rejected connection on client endpoint"
-        );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_of_handshakes_displaces_only_those_of_its_own_source() {
-        let (pending, metrics) = (PendingHandshakes::new(4), ConnectionMetrics::detached());
-        let begin = |host| pending.begin(Some(SourceNetwork::V4([10, 0, 0, host])), &metrics);
-        let mut all: Vec<_> = [1, 2, 2, 2, 2, 2].map(begin).into();
-        let cancelled: Vec<_> = all
-            .iter_mut()
-            .map(|(_, evicted)| evicted.try_recv().is_ok())
-            .collect();
-        assert_eq!(cancelled, [false, true, true, false, false, false]);
-        drop(all);
-        let remaining = pending.shared.pending.lock();
-        assert!(
-            remaining.count == 0 && remaining.by_source.is_empty() && remaining.ranking.is_empty()
         );
     }
 }

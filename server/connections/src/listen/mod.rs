@@ -12,12 +12,14 @@ mod acceptor;
 mod bind;
 mod handshake;
 mod permit;
+mod slots;
 mod stream;
 
 pub use acceptor::{AcceptedConnection, Acceptor, AcceptorOptions, ListenerPurpose};
 pub use bind::{BoundSockets, ListenError, bind};
 pub use handshake::{PendingHandshakes, TlsMode, establish};
 pub use permit::{ConnectionLimit, ConnectionPermit};
+pub use slots::{Slot, Slots};
 pub use stream::{Socket, Stream};
 
 #[cfg(test)]

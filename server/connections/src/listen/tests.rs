@@ -333,7 +333,8 @@ fn worker(
                 tasks.push(tokio::spawn(async move {
                     let tls_mode = tls.as_deref().map_or(TlsMode::Plaintext, TlsMode::Tls);
                     let established =
-                        establish(incoming, tls_mode, deadline, &pending, &metrics).await;
+                        establish(incoming, tls_mode, |_| false, deadline, &pending, &metrics)
+                            .await;
                     // The test may have ended.
                     let _ = done.send(established);
                 }));

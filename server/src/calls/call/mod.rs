@@ -164,6 +164,9 @@ impl<'a> Call<'a> {
             // Another member may have just created the user, changed the password, or enabled
             // authentication.
             early_error = connection.catch_up(rpc).await.err();
+            if early_error.is_none() && connection.node().raft.status.leader() != 0 {
+                boxed(connection.node().learn_extended_tokens()).await;
+            }
             identity = Call::identify_for(connection, rpc, &metadata);
         }
         // An OpenID Connect token may be signed by a key that this member has not fetched yet.

@@ -103,7 +103,7 @@ impl<'a> AccessService<'a> {
             roles: access.roles().into_iter().map(str::to_owned).collect(),
             method: method.to_owned(),
             expires_at_unix: identity
-                .expires_at
+                .expires_at()
                 .unwrap_or(certified_until.unwrap_or_default().as_secs()),
             auth_enabled: auth.is_enabled(),
             issuer: oidc

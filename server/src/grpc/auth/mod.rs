@@ -18,12 +18,11 @@ use holdfast_auth::{
 };
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_login::token_of;
 use holdfast_node::admission::detached::detached;
 use holdfast_node::security::Security;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_state::{Command, CommandResponse, Refusal, Tenant};
-use passwords::{Passwords, has_reusable_token};
+use passwords::Passwords;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
@@ -111,22 +110,11 @@ impl<'a> AuthService<'a> {
         call: &Call<'_>,
         wire: pb::AuthenticateRequest,
     ) -> impl Future<Output = Result<pb::AuthenticateResponse, Status>> {
-        let presented_token = token_of(call.metadata().as_ref()).ok().flatten();
-        let presented_token = presented_token.map(str::to_owned);
         call.audit().set_object(&wire.name);
         async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::Any)).await?;
-            let token = match presented_token {
-                Some(token)
-                    if call
-                        .identity()
-                        .is_ok_and(|identity| has_reusable_token(identity, &wire.name)) =>
-                {
-                    token
-                }
-                _ => self.passwords.login(wire).await?,
-            };
+            let token = self.passwords.login(wire).await?;
             // The login may have waited for long. Other members reject the tokens of a member that
             // was removed in the meantime.
             self.connection.linearizable().await?;

@@ -7,7 +7,7 @@ use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, AuthError, PasswordHash, User};
 use holdfast_config::ProfileSettings;
 use holdfast_login::login::{LoginError, PasswordCheck};
-use holdfast_login::{AuthenticatedBy, Identified, unix_now};
+use holdfast_login::unix_now;
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
@@ -15,19 +15,6 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::{Command, Refusal, Tenant};
 use std::sync::Arc;
 use tonic::{Code, Status};
-
-/// Minimum remaining validity of a token, in seconds, for a login to return it again.
-const TOKEN_REMAINING_SECS_MIN: u64 = 30;
-
-/// Whether the caller already has a token of this user that is still valid for long enough. Then
-/// the login returns the same token. Clients log in for each stream, all at once when a member
-/// restarts. Hashing all their passwords would take longer than the TTL of their leases.
-pub(crate) fn has_reusable_token(identity: &Identified, name: &str) -> bool {
-    let lasts = |end| end > unix_now() + TOKEN_REMAINING_SECS_MIN;
-    identity.authenticated_by == AuthenticatedBy::Token
-        && identity.name.as_deref() == Some(name)
-        && identity.expires_at.is_some_and(lasts)
-}
 
 fn login_refused(error: LoginError) -> Status {
     let code = match error {

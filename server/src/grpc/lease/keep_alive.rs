@@ -45,6 +45,8 @@ pub(crate) struct KeepAliveStream {
     identity: Arc<Identified>,
     end: StreamEnd,
     guard: StreamGuard,
+    /// Whether the stream has renewed a lease. From then on it keeps its token alive.
+    is_in_use: bool,
     /// Responses in the order of the requests. An error ends the stream.
     ready_responses: VecDeque<KeepAliveResult>,
 }
@@ -63,6 +65,7 @@ impl KeepAliveStream {
             identity,
             end,
             guard,
+            is_in_use: false,
             ready_responses: VecDeque::new(),
         }
     }
@@ -96,6 +99,7 @@ impl KeepAliveStream {
         let next = tokio::select! {
             next = self.requests.next() => next,
             status = &mut self.end => return self.ready_responses.push_back(Err(status)),
+            never = self.identity.keep_token_alive(), if self.is_in_use => match never {},
             // End the stream at once when its user loses access, without waiting for the next
             // request.
             denied = wait_for_lost_access(&self.connection, &self.identity, &LeaseAccess) => {
@@ -157,6 +161,9 @@ impl KeepAliveStream {
             }
             Err(status) => return self.refuse(status),
         }
+        // Many clients open a stream for each renewal.
+        self.identity.extend_token();
+        self.is_in_use = true;
         if let Some(status) = receive_error {
             self.fail_receive(status);
         }

@@ -67,6 +67,14 @@ pub(super) fn describe_move(
     format!("{verb} the move to cluster {cluster:x}{risks}, at {urls}")
 }
 
+pub(super) fn describe_certificates(is_optional: bool) -> &'static str {
+    if is_optional {
+        "certificates=optional"
+    } else {
+        "certificates=required"
+    }
+}
+
 /// The tenant's administrators read this text, so it has neither name nor data of the owner.
 pub(super) fn describe_update(update: &TenantUpdate) -> String {
     let verb = match update.name.as_str() {
@@ -76,6 +84,9 @@ pub(super) fn describe_update(update: &TenantUpdate) -> String {
     let mut action = describe_limits(verb, &update.set, &update.reset);
     if let Some(url) = &update.client_url {
         action += &format!(", client-url={url:?}");
+    }
+    if let Some(is_optional) = update.has_optional_certificates {
+        action.extend([", ", describe_certificates(is_optional)]);
     }
     action
         + match update.owner {

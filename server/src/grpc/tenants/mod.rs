@@ -4,6 +4,7 @@ mod actions;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 mod moves;
+mod optional_certificates;
 mod reset;
 mod settings;
 mod usage;
@@ -79,6 +80,7 @@ impl<'a> TenantsService<'a> {
             check_not_uid(&wire.name)?;
             self.wait_for_due_purge(&wire.name).await?;
             self.connection.node().check_memory_for_new_tenant()?;
+            self.check_host_names(wire.certificates_optional)?;
             let accepts_platform_ca = wire.client_ca_pem.is_empty();
             if !accepts_platform_ca {
                 self.check_future_cas(&wire).await?;
@@ -93,6 +95,9 @@ impl<'a> TenantsService<'a> {
             if accepts_platform_ca {
                 action.push_str(", +platform CA");
             }
+            if wire.certificates_optional {
+                action.extend([", ", actions::describe_certificates(true)]);
+            }
             if owner.is_some() {
                 action.push_str(", +owner");
             }
@@ -102,6 +107,7 @@ impl<'a> TenantsService<'a> {
                 limits,
                 uid,
                 accepts_platform_ca,
+                has_optional_certificates: wire.certificates_optional,
                 now: unix_now(),
                 owner,
             };
@@ -546,6 +552,8 @@ impl<'a> TenantsService<'a> {
             challenge,
             accepts_platform_ca: record.accepts_platform_ca,
             client_ca_expires_at_unix: record.first_ca_expiry().map_or(0, seconds),
+            certificates_optional_by_platform: record.optional_certificates.by_platform,
+            certificates_optional_by_tenant: record.optional_certificates.by_tenant,
             client_url: record.client_url.clone(),
             host_name: uid_host_name(self.config, record.uid).unwrap_or_default(),
             last_move: record.last_move.as_deref().map(moves::move_to_wire),

@@ -17,6 +17,7 @@ impl TenantsService<'_> {
         call.audit().set_object(&wire.name);
         async move {
             call.check_policy().await?;
+            self.check_host_names(wire.certificates_optional())?;
             let update = checked_update(&wire)?;
             let action = actions::describe_update(&update);
             let changed = self.change_named(call, &wire.name, update.into(), &action);
@@ -37,6 +38,7 @@ fn checked_update(wire: &pb::TenantUpdateRequest) -> Result<TenantUpdate, Status
         reset: reset.collect::<Result<_, Status>>()?,
         client_url: wire.client_url.clone(),
         owner: wire.owner.as_ref().map(owner).transpose()?,
+        has_optional_certificates: wire.certificates_optional,
     })
 }
 

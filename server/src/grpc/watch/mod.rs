@@ -6,6 +6,7 @@
 
 mod progress;
 pub(crate) mod sink;
+mod token_keeper;
 
 use super::requirements::check_watched_key;
 use crate::calls::audit::CallAudit;
@@ -36,6 +37,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
+use token_keeper::TokenKeeper;
 use tokio::task::JoinSet;
 use tokio_stream::Stream;
 use tonic::Status;
@@ -78,6 +80,7 @@ impl<'a> WatchService<'a> {
             .as_ref()
             .ok()
             .filter(|identity| identity.key.is_some());
+        let token_keeper = TokenKeeper::new(by_token.cloned());
         let end_conditions = FuturesUnordered::<BoxFuture<'static, End>>::new();
         // A stream that a token has opened ends when that identity is no longer valid.
         if let Some(identity) = by_token.cloned() {
@@ -118,6 +121,7 @@ impl<'a> WatchService<'a> {
             identity,
             end_conditions,
             progress_watches: ProgressWatches::default(),
+            token_keeper,
             pending_watch: None,
             reservation: None,
             reservation_task: JoinSet::new(),
@@ -159,6 +163,7 @@ struct WatchStream {
     /// Futures that resolve when the stream must end. They are polled only when they are woken.
     end_conditions: FuturesUnordered<BoxFuture<'static, End>>,
     progress_watches: ProgressWatches,
+    token_keeper: TokenKeeper,
     /// A watch that waits for its audit record, or for a grant that this member has not applied
     /// yet. Later requests wait for it.
     pending_watch: Option<PendingWatch>,
@@ -465,6 +470,7 @@ impl Stream for WatchStream {
         if let Poll::Ready(status) = this.poll_end(context) {
             return Poll::Ready(this.fail(status));
         }
+        this.token_keeper.poll(context);
         // A client that has selected its tenant only by host name loses access when authentication
         // is disabled.
         let checked = match &this.identity {
@@ -504,6 +510,7 @@ impl Stream for WatchStream {
                 return this.notify_or_fail(status.clone(), delivery.revision);
             }
             this.progress_watches.record_delivery(&delivery);
+            this.token_keeper.record_delivery(&delivery);
             Some(Ok(this.delivery_to_wire(delivery)))
         })
     }

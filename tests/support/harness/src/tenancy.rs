@@ -202,7 +202,7 @@ pub(crate) async fn create_tenants(admin: &Raw) -> Result<bool, Status> {
             name: name.to_owned(),
             client_ca_pem: ca.cert_pem().to_owned(),
             limits: limit.into_iter().collect(),
-            owner: None,
+            ..TenantCreateRequest::default()
         };
         match tenants.tenant_create(request).await {
             Ok(_) => has_created = true,
