@@ -60,6 +60,7 @@ pub(crate) enum MigrateCommand {
     /// Compare both sides key by key, fence the source, take the last changes, and open the target
     /// for writes.
     ///
+    /// Before the fence, it looks for renewed leases, and for clients that the target would refuse.
     /// An etcd is fenced with the alarm CORRUPT, and must be stopped afterwards.
     Finish(FinishArgs),
     /// Let a fenced source accept writes again.
@@ -84,6 +85,9 @@ pub(crate) struct StartArgs {
 
 #[derive(Args)]
 pub(crate) struct FinishArgs {
+    /// Fence the source although the target refuses --from-cert, or clients without a certificate.
+    #[arg(long)]
+    pub(crate) accept_refused_clients: bool,
     /// Time to look for renewals of long leases at an etcd or an unfenced source before the target
     /// opens, and for any late use afterwards; 0s opens it without looking for any renewal.
     #[arg(long, value_parser = parse_duration, default_value = "10s")]

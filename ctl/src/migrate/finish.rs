@@ -6,14 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_proto::{
-    admin::{ImportPhase, ImportStatusResponse},
-    etcdserverpb::{AuthStatusRequest, AuthStatusResponse},
-};
+use holdfast_proto::admin::{ImportPhase, ImportStatusResponse};
 use tokio::time::Instant;
 
 use super::{
-    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases,
+    clients, compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases,
     leases::LeaseTimes, print_line, rows::RowSender, side::ImportClient, start::Migration,
     state::MigrationState, users,
 };
@@ -25,6 +22,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the source is checked for late changes.
 const LATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const NOT_FENCED: &str = "This command has not fenced the source.";
 const STAYS_FENCED: &str =
     "The source may be fenced now. Run this command again, or see `migrate unfence`.";
 
@@ -93,16 +91,17 @@ impl LastChanges<'_> {
     }
 
     /// Fails if a client renews a lease with keys at the source. That client would keep its lock
-    /// there, while the lease expires in the target and another client takes the lock.
-    async fn check_renewals(
+    /// there, while the lease expires in the target and another client takes the lock. Returns the
+    /// leases with keys.
+    async fn observe_leases(
         &self,
         migration: &Migration<'_>,
         observe: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<LeaseTimes>, Failure> {
         let used: BTreeSet<i64> = self.leased.values().copied().collect();
         let (mut renewals, started_at) = (leases::RenewalDetector::default(), Instant::now());
         print_line("Looking for clients that renew leases at the source.")?;
-        let mut leases = loop {
+        loop {
             let requested_at = Instant::now();
             let mut leases = leases::read(self.source, &migration.map, &used).await?;
             leases.retain(|lease| used.contains(&lease.id));
@@ -115,10 +114,19 @@ impl LastChanges<'_> {
                 .iter()
                 .all(|lease| requested_at - started_at >= leases::observation_time(lease, observe))
             {
-                break leases;
+                return Ok(leases);
             }
             tokio::time::sleep(LATE_POLL_INTERVAL).await;
-        };
+        }
+    }
+
+    /// Like [`Self::observe_leases`], and warns of renewals that cannot be excluded.
+    async fn check_renewals(
+        &self,
+        migration: &Migration<'_>,
+        observe: Duration,
+    ) -> Result<(), Failure> {
+        let mut leases = self.observe_leases(migration, observe).await?;
         // No renewal was seen, but long leases were not observed until theirs was due.
         leases.retain(leases::may_have_holder);
         let expiries = leases
@@ -131,6 +139,35 @@ impl LastChanges<'_> {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Fails if a later step would, or if clients would be locked out. After the fence, such a
+    /// failure would be an outage.
+    async fn check_before_fence(
+        &mut self,
+        migration: &Migration<'_>,
+        status: &ImportStatusResponse,
+        args: &FinishArgs,
+    ) -> Result<(), Failure> {
+        if !args.accept_refused_clients {
+            let problems = clients::refused(migration, &status.tenant).await?;
+            if !problems.is_empty() {
+                return Err(failed(format!(
+                    "clients of the source may be locked out:\n* {}\nIf you have tried each kind of client with the target, give --accept-refused-clients.",
+                    problems.join("\n* ")
+                )));
+            }
+        }
+        if let Some(auth) = users::auth_status(self.source).await? {
+            users::check_target_auth(&migration.target, auth.enabled).await?;
+        }
+        self.catch_up().await?;
+        if migration.is_from_etcd && !self.leased.is_empty() && !args.observe.is_zero() {
+            self.observe_leases(migration, args.observe).await?;
+            // The changes of that time must not prolong the pause of writes.
+            self.catch_up().await?;
+        }
+        Ok(())
     }
 
     /// Copies what remains, and opens the target. Returns its revision.
@@ -226,6 +263,10 @@ pub(crate) async fn finish(
         compared.keys
     ))?;
     changes.leased = compared.leases;
+    if is_fenced {
+        let checked = changes.check_before_fence(&migration, &status, args).await;
+        checked.map_err(|failure| failure.map_text(|text| format!("{text}\n{NOT_FENCED}")))?;
+    }
     let revision = match changes
         .open_target(&migration, &status, &mut state, args)
         .await
@@ -245,13 +286,6 @@ pub(crate) async fn finish(
     report_late_changes(&migration, (revision, auth_revision), &used, args).await
 }
 
-/// `None` for etcd 3.4, which lacks this call.
-async fn auth_status(source: &ImportClient<'_>) -> Result<Option<AuthStatusResponse>, Failure> {
-    let status =
-        source.try_call(|link| async move { link.auth().auth_status(AuthStatusRequest {}).await });
-    Ok(status.await?.ok())
-}
-
 /// Whether users or roles may have changed since they were copied. Such changes cause no watch
 /// events, and etcd 3.4 does not report its auth revision.
 async fn have_users_changed(
@@ -259,7 +293,7 @@ async fn have_users_changed(
     state: &MigrationState,
 ) -> Result<bool, Failure> {
     let source = &migration.source;
-    if let Some(status) = auth_status(source).await? {
+    if let Some(status) = users::auth_status(source).await? {
         // Enabling authentication does not raise the auth revision, so it is checked separately.
         users::check_target_auth(&migration.target, status.enabled).await?;
         return Ok(status.auth_revision != state.auth_revision);
@@ -307,7 +341,7 @@ async fn report_late_changes(
             )));
         }
         if !map.is_partial()
-            && auth_status(source)
+            && users::auth_status(source)
                 .await?
                 .is_some_and(|now| now.auth_revision > auth_revision)
         {

@@ -8,6 +8,7 @@
 //! The target records its last imported revision, and skips the rows that it already has. So every
 //! step can be repeated after an interruption, and several processes can feed the same import.
 
+mod clients;
 mod compare;
 pub(crate) mod copy;
 mod fence;

@@ -249,6 +249,9 @@ pub(crate) async fn start(
         migration.copy(&status, &mut state, start).await?;
     }
     state.remove_snapshot()?;
+    for problem in super::clients::refused(&migration, &status.tenant).await? {
+        print_line(format!("Warning: {problem}"))?;
+    }
     print_line(format!(
         "Following the source. Tenant {:?} serves only watches and serializable reads.\n\
          Leave this running. See `holdfastctl migrate status`, and end it with `holdfastctl migrate finish`.",

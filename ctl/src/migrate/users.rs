@@ -121,6 +121,23 @@ pub(super) async fn is_auth_enabled(target: &ImportClient<'_>) -> Result<bool, F
     Ok(status.await?.enabled)
 }
 
+/// Whether authentication is on in a source. etcd 3.4 cannot tell, so its users count instead.
+pub(super) async fn has_auth(source: &ImportClient<'_>) -> Result<bool, Failure> {
+    Ok(match auth_status(source).await? {
+        Some(status) => status.enabled,
+        None => !names(source).await?.users.is_empty(),
+    })
+}
+
+/// `None` for etcd 3.4, which lacks this call.
+pub(super) async fn auth_status(
+    source: &ImportClient<'_>,
+) -> Result<Option<pb::AuthStatusResponse>, Failure> {
+    let request = pb::AuthStatusRequest {};
+    let status = source.try_call(|link| async move { link.auth().auth_status(request).await });
+    Ok(status.await?.ok())
+}
+
 /// Refuses to copy protected keys to where everybody can read them.
 pub(crate) async fn check_target_auth(
     target: &ImportClient<'_>,

@@ -158,6 +158,9 @@ async fn an_etcd_refuses_late_writes_and_its_late_renewals_are_reported() {
     let late = finish.join().unwrap().unwrap_err();
     assert!(late.contains("still renews lease 7"), "{late}");
     assert!(late.contains("The target stays closed"), "{late}");
+    assert!(late.contains("has not fenced the source"), "{late}");
+    old.put(put("after the refusal", "")).await.unwrap();
+    keys += 1;
     // Once the client has stopped, the target opens with every acknowledged write.
     outcome(&mut migrate(&target, "finish --observe=0s")).unwrap();
     assert_eq!(all_keys(&target.raw().await).await.len(), keys);

@@ -403,3 +403,90 @@ async fn make_mirror_of_etcdctl_is_a_way_back() {
         .unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
+    holdfast_only!();
+    let (old_site, site) = (Site::new(), Site::new());
+    let target = site.strict(&["--tenant-domain=etcd.test"]);
+    // Clients of one source have only passwords, and those of the other share a foreign CA.
+    let (by_password, by_certificate) = (Server::etcd(), old_site.strict(&[]));
+    let old = by_password.raw().await;
+    for user in ["root", "alice"] {
+        old.user_add(user, PASSWORD).await.unwrap();
+        old.user_grant_role(user, "root").await.unwrap();
+    }
+    old.enable_auth().await.unwrap();
+    old_site
+        .client("root")
+        .write(&site.path(""), "old")
+        .unwrap();
+    let user = format!("--from-user=root:{PASSWORD}");
+    let tls = format!(
+        "--from=https://127.0.0.1:{} --from-cacert={} --from-cert=old.crt --from-key=old.key",
+        by_certificate.port,
+        old_site.path("ca.crt").display()
+    );
+    let cases = [
+        (
+            "a",
+            format!("--from={} {user}", by_password.endpoint()),
+            old.login("root", PASSWORD).await.unwrap(),
+            "with only a password",
+        ),
+        (
+            "b",
+            tls,
+            by_certificate.root().await,
+            "refuses the certificate",
+        ),
+    ];
+    for (tenant, from, source, problem) in &cases {
+        run(
+            &site,
+            &target,
+            "default",
+            &format!("tenant create {tenant} --out={tenant}"),
+        );
+        let migrate = |line| ctl_of(&site, &target, tenant, &format!("migrate {line} {from}"));
+        Running::start(&mut migrate("start")).wait_for_line(problem);
+        let refusal = outcome(&mut migrate("finish")).unwrap_err();
+        assert!(
+            refusal.contains(problem) && refusal.contains("not fenced"),
+            "{refusal}"
+        );
+        source.put(put("k", "still open")).await.unwrap();
+    }
+
+    run(
+        &site,
+        &target,
+        "default",
+        "tenant update a --certificates=optional",
+    );
+    run(&site, &target, "a", "tenant set-certificates optional");
+    // A client can be tried before the fence.
+    run(
+        &site,
+        &target,
+        "default",
+        "cert create-client --tenant=a --user=etcd-client --ca-dir=a --out=shared",
+    );
+    let shared = "--cert=shared/client-etcd-client.crt --key=shared/client-etcd-client.key";
+    run(
+        &site,
+        &target,
+        "a",
+        &format!("{shared} --user=alice:{PASSWORD} get k --consistency=s"),
+    );
+    run(&site, &target, "a", &format!("migrate finish {user}"));
+    run(
+        &site,
+        &target,
+        "b",
+        "migrate finish --accept-refused-clients",
+    );
+    for tenant in ["a", "b"] {
+        assert_eq!(run(&site, &target, tenant, "get k"), "k\nstill open\n");
+    }
+}
