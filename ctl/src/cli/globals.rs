@@ -7,7 +7,7 @@ use crate::{Exit, Failure};
 use holdfast_client::{ClientTlsSettings, Credentials};
 
 /// How to connect to the cluster and how to print responses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Globals {
     pub(crate) endpoints: Vec<String>,
     pub(crate) dial_timeout: Duration,

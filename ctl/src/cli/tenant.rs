@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::audit::TenantAuditArgs;
 use crate::go_syntax::{parse_duration, parse_duration_nanos};
@@ -125,6 +125,12 @@ pub(crate) enum TenantCommand {
         #[arg(long, default_value = "frozen")]
         mode: String,
     },
+    /// Say whether clients of your own tenant need a certificate.
+    ///
+    /// With `optional`, they can connect to the tenant's host name without one, and log in with a
+    /// password or a token. The platform must agree, with `tenant update --certificates optional`.
+    /// `required` closes such connections.
+    SetCertificates { certificates: Certificates },
     /// Replace the client CAs of your own tenant.
     ///
     /// Only its administrators can do this, not those of the platform: whoever chooses the CA can
@@ -142,7 +148,7 @@ pub(crate) enum TenantCommand {
         #[arg(value_parser = tenant_name)]
         name: String,
     },
-    /// Change the limits or the address of a tenant.
+    /// Change the limits, the address or the need for certificates of a tenant.
     ///
     /// The name default-limits stands for all tenants that have no limits of their own.
     Update(TenantUpdateArgs),
@@ -157,12 +163,23 @@ pub(crate) enum TenantCommand {
     Usage { name: Option<String> },
 }
 
+/// Whether the clients of a tenant need a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Certificates {
+    Required,
+    Optional,
+}
+
 #[derive(Args)]
 pub(crate) struct TenantCreateArgs {
     #[arg(value_parser = tenant_name)]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) consent: ConsentArgs,
+    /// With `optional`, clients can connect to the tenant's host name without a certificate, and log
+    /// in with a password or a token.
+    #[arg(long, default_value = "required")]
+    pub(crate) certificates: Certificates,
     /// PEM file of existing CAs whose client certificates belong to the tenant.
     #[arg(long, value_name = "FILE")]
     pub(crate) client_ca: Option<String>,
@@ -185,6 +202,10 @@ pub(crate) struct TenantUpdateArgs {
     /// The tenant's own address, which its clients get in the member list. Empty removes it.
     #[arg(long, value_name = "URL")]
     pub(crate) client_url: Option<String>,
+    /// With `optional`, the tenant's root can let clients connect without a certificate: see `tenant
+    /// set-certificates`. `required` closes such connections.
+    #[arg(long)]
+    pub(crate) certificates: Option<Certificates>,
 }
 
 #[derive(Args)]

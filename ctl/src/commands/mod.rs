@@ -27,6 +27,7 @@ mod status;
 mod tenant;
 mod tenant_audit;
 mod tenant_cas;
+mod tenant_certificates;
 mod tenant_files;
 mod tenant_lookup;
 mod tenant_move;

@@ -14,13 +14,17 @@ use tonic::{Code, Response};
 use super::{
     Context, bad_arguments, items, kubernetes_user, tenant_audit,
     tenant_cas::{self, ClientCas},
+    tenant_certificates,
     tenant_files::{CA_KEY, TenantFiles, certificates_pem},
     tenant_lookup::{UsageScope, all, get_by_name, get_by_name_with, get_own, get_own_with, show},
     tenant_move,
 };
 use crate::{
     Exit, Failure,
-    cli::{TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits, TenantUpdateArgs},
+    cli::{
+        Certificates, TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits,
+        TenantUpdateArgs,
+    },
     connect::{Link, Retry},
     go_syntax::quote,
     output::{self, CommandOutput, utc_text},
@@ -56,6 +60,9 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
             force,
         } => reset(context, name, *last_revision, *force).await,
         TenantCommand::Delete(args) => delete(context, args).await,
+        TenantCommand::SetCertificates { certificates } => {
+            tenant_certificates::set(context, *certificates).await
+        }
         TenantCommand::SetClientCa { cas, force } => tenant_cas::set(context, cas, *force).await,
         TenantCommand::RegisterClientCa { name, cas } => {
             tenant_cas::register(context, name, cas).await
@@ -85,6 +92,7 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
         },
         name: args.name.clone(),
         owner: None,
+        certificates_optional: args.certificates == Certificates::Optional,
     };
     ClientCas::new(&args.consent, request.client_ca_pem.clone()).check_keys()?;
     let name = request.name.clone();
@@ -107,7 +115,10 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
             }
             let cas = ClientCas::new(&args.consent, request.client_ca_pem);
             let tenant = response.tenant.unwrap_or_default();
-            finish_creation(context, args, tenant, cas, files).await
+            let adopted = tenant_certificates::check_adopted(&tenant, Some(args.certificates));
+            finish_creation(context, args, tenant, cas, files)
+                .await
+                .and(adopted)
         }
         // The tenant was not created, so dropping `files` removes them.
         Err(status) if !Outcome::of(&status).may_have_executed() => {
@@ -139,6 +150,9 @@ async fn finish_creation(
 ) -> Result<(), Failure> {
     let name = &args.name;
     let mut message = format!("Tenant {name} created\n");
+    if tenant.certificates_optional_by_platform {
+        message += &tenant_certificates::describe(&tenant);
+    }
     let globals = context.client.globals();
     let as_root = files.as_ref().map(|files| files.root_globals(globals));
     if let Some(files) = files {
@@ -237,14 +251,25 @@ async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Fa
         reset_limits: items(&args.reset_limit).map(str::to_owned).collect(),
         name: args.name.clone(),
         owner: None,
+        certificates_optional: args.certificates.map(|it| it == Certificates::Optional),
     };
-    if request.limits.is_empty() && request.reset_limits.is_empty() && request.client_url.is_none()
+    if request.limits.is_empty()
+        && request.reset_limits.is_empty()
+        && request.client_url.is_none()
+        && args.certificates.is_none()
     {
-        return bad_arguments("tenant update needs --limit, --reset-limit or --client-url");
+        return bad_arguments(
+            "tenant update needs --limit, --reset-limit, --client-url or --certificates",
+        );
     }
     let response = context.client.tenant_update(&request).await?;
-    let message = format!("Tenant {} updated\n", request.name);
-    show(context, response.tenant, &message)
+    let tenant = response.tenant.unwrap_or_default();
+    tenant_certificates::check_adopted(&tenant, args.certificates)?;
+    let mut message = format!("Tenant {} updated\n", request.name);
+    if args.certificates.is_some() {
+        message += &tenant_certificates::describe(&tenant);
+    }
+    show(context, Some(tenant), &message)
 }
 
 async fn rename(context: &Context<'_>, name: &str, new_name: &str) -> Result<(), Failure> {

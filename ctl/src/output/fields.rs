@@ -314,6 +314,9 @@ impl FieldWriter<'_> {
         if !tenant.host_name.is_empty() {
             self.text("HostName", &tenant.host_name)?;
         }
+        if !tenant::certificates(tenant).is_empty() {
+            self.text("Certificates", tenant::certificates(tenant))?;
+        }
         if !tenant.client_url.is_empty() {
             self.text("ClientURL", &tenant.client_url)?;
         }

@@ -229,6 +229,19 @@ pub(super) fn print_usage(tenants: &[Tenant], out: &mut Vec<u8>) -> io::Result<(
     table::print_plain(SIMPLE_USAGE_COLUMNS, &rows, out)
 }
 
+/// Who has made client certificates optional; empty if nobody has.
+pub(super) fn certificates(tenant: &Tenant) -> &'static str {
+    match (
+        tenant.certificates_optional_by_platform,
+        tenant.certificates_optional_by_tenant,
+    ) {
+        (true, true) => "optional",
+        (true, false) => "required by the tenant",
+        (false, true) => "required by the platform",
+        (false, false) => "",
+    }
+}
+
 /// Prints one tenant in the format `simple`: a line for each column of both tables, and its
 /// identity.
 pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
@@ -245,6 +258,7 @@ pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
     let mut location = vec![
         ("host name", tenant.host_name.clone()),
         ("client URL", tenant.client_url.clone()),
+        ("certificates", certificates(tenant).to_owned()),
     ];
     if let Some(last) = &tenant.last_move {
         location.push(("move", move_text(last)));
@@ -280,6 +294,14 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
         tenant.client_ca_expires_at_unix,
     );
     o.bool_if_true("accepts_platform_ca", tenant.accepts_platform_ca);
+    o.bool_if_true(
+        "certificates_optional_by_platform",
+        tenant.certificates_optional_by_platform,
+    );
+    o.bool_if_true(
+        "certificates_optional_by_tenant",
+        tenant.certificates_optional_by_tenant,
+    );
     o.text_unless_empty("challenge", &tenant.challenge);
     o.text_unless_empty("host_name", &tenant.host_name);
     o.text_unless_empty("client_url", &tenant.client_url);

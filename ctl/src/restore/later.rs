@@ -1,8 +1,8 @@
 //! Brings the access to restored tenants up to date with the history after their state.
 //!
 //! Keys, leases and users are those of the chosen state. Revocations follow the history to its end,
-//! and CAs and mode are those at the end of the chosen timeline, because an earlier state is often
-//! chosen after credentials have leaked.
+//! and CAs, mode and the need for certificates are those at the end of the chosen timeline, because
+//! an earlier state is often chosen after credentials have leaked.
 
 use std::{collections::HashMap, path::Path};
 
@@ -25,6 +25,7 @@ pub(super) async fn take_last_settings(
             record.client_cas.clone_from(&last.client_cas);
             record.accepts_platform_ca = last.accepts_platform_ca;
             record.generation = last.generation;
+            record.optional_certificates = last.optional_certificates;
             record.mode = last.mode;
         }
         let doubt = doubt_at_end(record, recovery, &all, "the timeline");
@@ -70,6 +71,9 @@ fn doubt_at_end(
             "it was moved to another cluster later, which may serve it".to_owned()
         }
         Some(last) if !last.is_deleted() && !timeline.is_removed(record.uid) => {
+            if record.optional_certificates.is_on() && !last.optional_certificates.is_on() {
+                return Some(format!("it requires certificates at the end of {name}"));
+            }
             return (cas(last) != cas(record))
                 .then(|| format!("it has other CAs at the end of {name}"));
         }

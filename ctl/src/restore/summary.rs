@@ -157,6 +157,9 @@ fn describe_access(tenant: &TenantImage) -> String {
     if record.accepts_platform_ca {
         text += "  It accepts the platform's CA.\n";
     }
+    if record.optional_certificates.is_on() {
+        text += "  It accepts clients without a certificate.\n";
+    }
     let mut revocations = Vec::from_iter(tenant.records.auth.revocations());
     revocations.sort_by_key(|it| std::cmp::Reverse(it.revoked_at));
     text += &format!("  Revocations: {}\n", revocations.len());

@@ -40,6 +40,7 @@ fn every_change_sends_its_request() {
     };
     let deleted = "Tenant a deleted\nUntil 2026-01-01T00:00:00Z, `holdfastctl tenant undelete a` restores it\n";
     let update = TenantUpdateRequest {
+        certificates_optional: None,
         name: name(),
         limits: [("bytes".to_owned(), 5), ("keys".to_owned(), 6)].into(),
         reset_limits: vec!["leases".to_owned(), "users".to_owned()],
@@ -47,6 +48,7 @@ fn every_change_sends_its_request() {
         owner: None,
     };
     let create = TenantCreateRequest {
+        certificates_optional: false,
         name: name(),
         limits: [("bytes".to_owned(), 5)].into(),
         client_ca_pem: String::new(),
