@@ -1,18 +1,18 @@
 //! Many clients of etcd's official Go library (`tests/clients/go-clients`) run during maintenance
 //! of a cluster. No watch may end, no event may be missed, and no lease may expire.
 //!
-//! The test belongs to the long suite `clients`. It runs for `HOLDFAST_FAULT_SECONDS` (60), or
-//! with `HOLDFAST_FULL=1` for ten minutes with more clients. With
-//! `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test runs on a real etcd (3.6 or later),
+//! The tests belong to the long suite `clients`. That of maintenance runs for
+//! `HOLDFAST_FAULT_SECONDS` (60), or with `HOLDFAST_FULL=1` for ten minutes with more clients. With
+//! `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, it runs on a real etcd (3.6 or later),
 //! and its report is printed but not checked.
 //!
-//! It needs two free cores. After a restart of all members, each of them hashes the passwords
+//! They need two free cores. After a restart of all members, each of them hashes the passwords
 //! again, and a client gives up its lease if its login takes too long.
 
 use holdfast_harness::{
     Kind, Log, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, full_size, go_build, is_reference, password_of,
+    eventually, full_size, go_build, holdfast_only, is_reference, password_of,
     wire::put,
 };
 use serde_json::Value;
@@ -163,6 +163,54 @@ async fn add_users(cluster: &Cluster, tenant: Tenant, count: usize) {
         root.user_grant_role(&name, &name).await.unwrap();
         root.user_grant_role(&name, "shared").await.unwrap();
     }
+}
+
+/// After a restart, a member has no password in its cache. Go's client logs in for each stream.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long suite clients"]
+async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_restarts() {
+    const CLIENTS: usize = 300;
+    const TTL: Duration = Duration::from_secs(10);
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    go_build("clients/go-clients", &["."], folder.path());
+    let options = ClusterOptions::new().idle_neighbour();
+    let mut cluster = Cluster::start(3, options.flag("--auth-token-ttl=2"));
+    add_users(&cluster, Tenant::Inside, CLIENTS).await;
+    let mut command = Command::new(folder.path().join("go-clients"));
+    command
+        .args(
+            cluster
+                .certificates()
+                .client_flags(Tenant::Inside, "etcd-client"),
+        )
+        .arg(format!("-clients={CLIENTS}"))
+        .arg(format!("-user={}", user("{n}")))
+        .arg(format!("-password={}", password_of(&user("{n}"))))
+        .arg(format!("-ttl={}", TTL.as_secs()))
+        .arg("-interval=20s");
+    let started_at = Instant::now();
+    let mut clients = GoClients::spawn(&mut command, &cluster);
+    clients.wait_connected();
+    eprintln!("all have connected after {:?}", started_at.elapsed());
+    for step in [Step::RestartEach, Step::RestartAll] {
+        tokio::time::sleep(TTL).await;
+        step.run(&mut cluster).await;
+        clients.wait_served();
+        for member in 0..3 {
+            let seconds = cluster
+                .metric(member, "holdfast_password_hashing_seconds_sum")
+                .await;
+            let hashes = cluster
+                .metric(member, "holdfast_password_hashing_seconds_count")
+                .await;
+            eprintln!("{step:?}: m{member} has hashed {hashes} passwords in {seconds:.1} s");
+        }
+    }
+    let report = clients.finish();
+    eprintln!("{report:#}");
+    assert_eq!(report["clients"], CLIENTS);
+    assert_eq!(report["wrongs_count"], 0, "see the report");
 }
 
 /// A maintenance operation.

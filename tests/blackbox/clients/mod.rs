@@ -4,3 +4,4 @@ mod examples;
 mod go;
 mod go_faults;
 pub(crate) mod kubernetes;
+mod passwords;

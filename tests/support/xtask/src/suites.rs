@@ -152,6 +152,7 @@ pub(crate) const SUITES: &[Suite] = &[
         parts: &[
             Ignored(blackbox("clients::go::")),
             Ignored(blackbox("clients::go_faults::")),
+            Ignored(blackbox("clients::passwords::")),
             Script("tests/clients/run etcd3gw tooz etcd3-py"),
             Script("tests/clients/run etcd-client jetcd grpc-java"),
             Script("tests/clients/run grpc-go grpc-go-3.5.0 grpcio grpc-js curl haproxy nginx"),
