@@ -127,7 +127,7 @@ fn obstacle_advice(
         ),
         Obstacle::ServerUnsupported(limit) => format!("cannot verify {target}: {limit}"),
         Obstacle::CertificateRequired => {
-            "the server wants a client certificate: give --cert and --key".to_owned()
+            "the server wants a client certificate: give --cert and --key, or use the host name of a tenant with optional certificates".to_owned()
         }
         Obstacle::ClientCaUnknown => format!(
             "the server does not trust the CA that signed {cert}: give --cert a certificate from a CA in the server's --trusted-ca-file"

@@ -249,7 +249,7 @@ fn a_bad_command_line_fails_with_its_exit_code_and_message() {
         (
             &["tenant", "update", "a"],
             128,
-            "Error: tenant update needs --limit, --reset-limit or --client-url",
+            "Error: tenant update needs --limit, --reset-limit, --client-url or --certificates",
         ),
         (&["tenant", "rename", "a"], 128, MISSING),
         (

@@ -85,7 +85,7 @@ pub(crate) struct StartArgs {
 
 #[derive(Args)]
 pub(crate) struct FinishArgs {
-    /// Fence the source although the target refuses --from-cert, or clients without a certificate.
+    /// Fence the source although the target refuses --from-cert, or clients with only a password.
     #[arg(long)]
     pub(crate) accept_refused_clients: bool,
     /// Time to look for renewals of long leases at an etcd or an unfenced source before the target

@@ -278,7 +278,13 @@ async fn rename(context: &Context<'_>, name: &str, new_name: &str) -> Result<(),
         new_name: new_name.to_owned(),
     };
     let response = context.client.tenant_rename(&request).await?;
-    let message = format!("Tenant {} renamed to {}\n", request.name, request.new_name);
+    let mut message = format!("Tenant {} renamed to {}\n", request.name, request.new_name);
+    // The host name with the old name now demands a certificate.
+    if let Some(tenant) = &response.tenant
+        && tenant.certificates_optional_by_platform
+    {
+        message += &tenant_certificates::describe(tenant);
+    }
     show(context, response.tenant, &message)
 }
 

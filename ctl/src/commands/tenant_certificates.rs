@@ -40,11 +40,30 @@ pub(super) fn describe(tenant: &Tenant) -> String {
         )
     } else if !tenant.certificates_optional_by_tenant {
         "Clients need a certificate until the tenant's root runs `holdfastctl tenant set-certificates optional`\n".to_owned()
-    } else {
-        let (_, domain) = tenant.host_name.split_once('.').unwrap_or_default();
+    } else if let Some((_, domain)) = tenant.host_name.split_once('.') {
         format!(
             "Clients need no certificate at {name}.{domain} and {}\n",
             tenant.host_name
         )
+    } else {
+        "Clients need a certificate until the members have --tenant-domain\n".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_consents_open_a_tenant_only_at_its_host_names() {
+        let mut tenant = Tenant {
+            name: "acme".to_owned(),
+            certificates_optional_by_platform: true,
+            certificates_optional_by_tenant: true,
+            ..Tenant::default()
+        };
+        assert!(describe(&tenant).contains("until the members have --tenant-domain"));
+        tenant.host_name = "0a1b.etcd.test".to_owned();
+        assert!(describe(&tenant).contains("no certificate at acme.etcd.test and 0a1b.etcd.test"));
     }
 }

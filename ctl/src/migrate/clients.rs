@@ -6,7 +6,7 @@
 use holdfast_client::{Error, Outcome};
 use holdfast_proto::admin::{HealthRequest, TenantGetOwnRequest};
 
-use super::{side::ImportClient, start::Migration, users};
+use super::{side::ImportClient, users};
 use crate::{Failure, cli::Globals, connect::Client};
 
 /// What happens to a client that has not logged in.
@@ -51,11 +51,12 @@ async fn has_optional_certificates(target: &ImportClient<'_>) -> Result<bool, Fa
 
 /// A sentence for each kind of client that the source accepts, and the target `tenant` does not.
 pub(super) async fn refused(
-    migration: &Migration<'_>,
+    source_client: &ImportClient<'_>,
+    target_client: &ImportClient<'_>,
     tenant: &str,
 ) -> Result<Vec<String>, Failure> {
-    let source = migration.source.globals();
-    let target = migration.target.globals();
+    let source = source_client.globals();
+    let target = target_client.globals();
     let mut problems = Vec::new();
     if let Some(file) = &source.tls.cert {
         match connect(target, Some(source)).await? {
@@ -69,13 +70,13 @@ pub(super) async fn refused(
         }
     }
     // Clients without any credentials are the subject of --accept-missing-users.
-    if users::has_auth(&migration.source).await?
+    if users::has_auth(source_client).await?
         && matches!(connect(source, None).await?, Reception::Connected { .. })
         && matches!(connect(target, None).await?, Reception::Refused)
-        && !has_optional_certificates(&migration.target).await?
+        && !has_optional_certificates(target_client).await?
     {
         problems.push(
-            "The source accepts clients with only a password, but the target requires a certificate. Run `tenant set-certificates optional`, or issue certificates."
+            "The source accepts clients with only a password, but the target requires a certificate. Issue certificates, or run `tenant set-certificates optional` and let the clients use the tenant's host name."
                 .to_owned(),
         );
     }

@@ -150,7 +150,8 @@ impl LastChanges<'_> {
         args: &FinishArgs,
     ) -> Result<(), Failure> {
         if !args.accept_refused_clients {
-            let problems = clients::refused(migration, &status.tenant).await?;
+            let problems =
+                clients::refused(&migration.source, &migration.target, &status.tenant).await?;
             if !problems.is_empty() {
                 return Err(failed(format!(
                     "clients of the source may be locked out:\n* {}\nIf you have tried each kind of client with the target, give --accept-refused-clients.",

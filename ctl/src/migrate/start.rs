@@ -249,7 +249,9 @@ pub(crate) async fn start(
         migration.copy(&status, &mut state, start).await?;
     }
     state.remove_snapshot()?;
-    for problem in super::clients::refused(&migration, &status.tenant).await? {
+    for problem in
+        super::clients::refused(&migration.source, &migration.target, &status.tenant).await?
+    {
         print_line(format!("Warning: {problem}"))?;
     }
     print_line(format!(

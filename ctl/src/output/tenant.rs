@@ -235,6 +235,7 @@ pub(super) fn certificates(tenant: &Tenant) -> &'static str {
         tenant.certificates_optional_by_platform,
         tenant.certificates_optional_by_tenant,
     ) {
+        (true, true) if tenant.host_name.is_empty() => "required, for lack of --tenant-domain",
         (true, true) => "optional",
         (true, false) => "required by the tenant",
         (false, true) => "required by the platform",

@@ -89,7 +89,7 @@ fn a_refused_client_certificate_is_explained() {
     let list = format!("--client-crl-file={}", site.path("list.crl").display());
     let tls_server = site.strict(&[&list, "--client-cert-allowed-cn=root"]);
     let endpoint = format!("https://127.0.0.1:{}", tls_server.port);
-    let advice = "the server wants a client certificate: give --cert and --key";
+    let advice = "the server wants a client certificate: give --cert and --key, or use the host name of a tenant with optional certificates";
     check(&site, &endpoint, "--cacert=ca.crt", advice);
 
     let root = || TestLeaf::client("root");
