@@ -226,9 +226,15 @@ async fn clients_get_the_documented_errors_when_tokens_or_permissions_end() {
     };
 
     let mut client = Client::of(&member).await;
-    // Wait without requests, because each use extends the lifetime of the token.
+    // Logins within one second yield the same token.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let unused = member.login("u", &password_of("u")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(TOKEN_TTL_SECONDS + 2)).await;
-    compare("the token ends by time", client.observe(Some(&root)).await);
+    let row = client.observe(Some(&root)).await;
+    compare("the token's lifetime passes, with open streams", row);
+    client.raw = unused;
+    let row = client.observe(Some(&root)).await;
+    compare("a token that no stream uses expires", row);
 
     let mut client = again().await;
     root.role_add("more").await.unwrap();
