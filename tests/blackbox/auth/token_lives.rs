@@ -1,15 +1,16 @@
 //! How long a token lives in profile `strict`.
 
+use crate::tenants::login_floods::BCRYPT_14;
 use holdfast_harness::{
-    Kind, Raw, RawWatch, bad_token,
+    Kind, PATIENCE, Raw, RawWatch, bad_token,
     cluster::{Cluster, ClusterOptions},
-    holdfast_only, password_of, watch_key,
+    eventually, holdfast_only, password_of, watch_key,
     wire::{get, put},
 };
 use holdfast_proto::admin::{WhoAmIRequest, access_client::AccessClient};
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
+use holdfast_proto::etcdserverpb::{AuthUserAddRequest, LeaseGrantRequest};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::{task::JoinSet, time::sleep};
 
 const TTL: Duration = Duration::from_secs(10);
 const LONGER_THAN_TTL: Duration = Duration::from_secs(12);
@@ -58,6 +59,42 @@ async fn a_login_with_a_valid_token_checks_the_password_and_gives_a_full_life() 
     );
     let new = old.authenticate("u", &password_of("u")).await.unwrap();
     assert!(expiry(&old.with_token(&new)).await >= expiry(&old).await + 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn behind_a_long_queue_a_login_renews_only_a_valid_token_of_its_own_user() {
+    holdfast_only!();
+    let cluster = cluster_with_user(1).await;
+    let root = cluster.raw(0);
+    let mut slow_users = Vec::new();
+    for number in 0..40 {
+        let user = AuthUserAddRequest {
+            name: format!("slow-{number}"),
+            hashed_password: BCRYPT_14.to_owned(),
+            ..AuthUserAddRequest::default()
+        };
+        slow_users.push(user.name.clone());
+        root.user_add_call(user).await.unwrap();
+    }
+    let token = new_token(&cluster).await;
+    let user = holder(&cluster, 0, &token);
+    let first_expiry = expiry(&user).await;
+    let mut queue = JoinSet::new();
+    for name in slow_users {
+        let anyone = cluster.raw_as(0, "");
+        queue.spawn(async move { anyone.authenticate(&name, "a guess").await });
+    }
+    let waiting = async || cluster.metric(0, "holdfast_passwords_waiting").await;
+    let is_long = async || (waiting().await >= 20.0).then_some(());
+    eventually(PATIENCE, "a long queue", is_long).await;
+    sleep(Duration::from_secs(1)).await;
+
+    let password = password_of("u");
+    assert_eq!(user.authenticate("u", &password).await.unwrap(), token);
+    assert!(expiry(&user).await > first_expiry);
+    user.authenticate("root", &password).await.unwrap_err();
+    root.user_revoke_role("u", "a").await.unwrap();
+    assert_ne!(user.authenticate("u", &password).await.ok(), Some(token));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

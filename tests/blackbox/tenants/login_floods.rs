@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 const PASSWORD: &str = "a long password";
 /// The highest cost that can be imported: about a second for each attempt.
-const BCRYPT_14: &str = "$2a$14$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC";
+pub(crate) const BCRYPT_14: &str = "$2a$14$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC";
 
 /// All clients have one address, as behind a load balancer.
 #[tokio::test]

@@ -36,7 +36,7 @@ mod leases;
 mod life_cycle;
 pub(crate) mod limits;
 #[cfg(feature = "all")]
-mod login_floods;
+pub(crate) mod login_floods;
 #[cfg(feature = "all")]
 mod long_keys;
 #[cfg(feature = "all")]

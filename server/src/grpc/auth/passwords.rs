@@ -7,7 +7,7 @@ use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, AuthError, PasswordHash, User};
 use holdfast_config::ProfileSettings;
 use holdfast_login::login::{LoginError, PasswordCheck};
-use holdfast_login::unix_now;
+use holdfast_login::{AuthenticatedBy, token_of, unix_now};
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
@@ -15,6 +15,9 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::{Command, Refusal, Tenant};
 use std::sync::Arc;
 use tonic::{Code, Status};
+
+/// With this many passwords in the queue, a login prefers to renew the token that it carries.
+const LONG_QUEUE: usize = 8;
 
 fn login_refused(error: LoginError) -> Status {
     let code = match error {
@@ -76,6 +79,29 @@ impl<'a> Passwords<'a> {
             )
             .await
             .map_err(login_refused)
+    }
+
+    /// While the queue is long, gives the caller's valid token of user `name` its full life again,
+    /// and returns it. An open stream could extend it as far.
+    ///
+    /// Go's clients log in for each stream, all at once when a member restarts. Hashing all their
+    /// passwords could take longer than the TTL of their leases.
+    pub(crate) fn renew_instead_of_hashing(&self, call: &Call<'_>, name: &str) -> Option<String> {
+        let identity = call.identity().ok()?;
+        let uses = self.security.tokens.uses.as_ref()?;
+        let now = unix_now();
+        // The other members must learn of the extension before the token expires there.
+        let is_renewable = identity.authenticated_by == AuthenticatedBy::Token
+            && identity.name.as_deref() == Some(name)
+            && identity.expires_at()? > now + uses.refresh_interval().as_secs()
+            && self.tenant.auth().access(&identity.caller).is_ok();
+        if !is_renewable || self.security.logins.stats().waiting < LONG_QUEUE {
+            return None;
+        }
+        identity.extend_token();
+        let full_life = self.connection.node().config.auth_token_ttl.as_secs();
+        let token = token_of(call.metadata().as_ref()).ok()??;
+        (identity.expires_at()? >= now + full_life).then(|| token.to_owned())
     }
 
     /// Verifies a name and a password and returns a token.
