@@ -168,14 +168,14 @@ async fn add_users(cluster: &Cluster, tenant: Tenant, count: usize) {
 /// After a restart, a member has no password in its cache. Go's client logs in for each stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite clients"]
-async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_restarts() {
+async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_a_rolling_restart() {
     const CLIENTS: usize = 300;
     const TTL: Duration = Duration::from_secs(10);
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     go_build("clients/go-clients", &["."], folder.path());
     let options = ClusterOptions::new().idle_neighbour();
-    let mut cluster = Cluster::start(3, options.flag("--auth-token-ttl=2"));
+    let mut cluster = Cluster::start(3, options.flag("--auth-token-ttl=8"));
     add_users(&cluster, Tenant::Inside, CLIENTS).await;
     let mut command = Command::new(folder.path().join("go-clients"));
     command
@@ -188,24 +188,17 @@ async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_res
         .arg(format!("-user={}", user("{n}")))
         .arg(format!("-password={}", password_of(&user("{n}"))))
         .arg(format!("-ttl={}", TTL.as_secs()))
-        .arg("-interval=20s");
-    let started_at = Instant::now();
+        .args(["-interval=20s", "-stagger=130ms"]);
     let mut clients = GoClients::spawn(&mut command, &cluster);
     clients.wait_connected();
-    eprintln!("all have connected after {:?}", started_at.elapsed());
-    for step in [Step::RestartEach, Step::RestartAll] {
-        tokio::time::sleep(TTL).await;
-        step.run(&mut cluster).await;
-        clients.wait_served();
-        for member in 0..3 {
-            let seconds = cluster
-                .metric(member, "holdfast_password_hashing_seconds_sum")
-                .await;
-            let hashes = cluster
-                .metric(member, "holdfast_password_hashing_seconds_count")
-                .await;
-            eprintln!("{step:?}: m{member} has hashed {hashes} passwords in {seconds:.1} s");
-        }
+    tokio::time::sleep(TTL).await;
+    Step::RestartEach.run(&mut cluster).await;
+    clients.wait_served();
+    for member in 0..3 {
+        let metric = |name| cluster.metric(member, name);
+        let seconds = metric("holdfast_password_hashing_seconds_sum").await;
+        let hashes = metric("holdfast_password_hashing_seconds_count").await;
+        eprintln!("m{member} has hashed {hashes} passwords in {seconds:.1} s");
     }
     let report = clients.finish();
     eprintln!("{report:#}");

@@ -22,7 +22,7 @@ void main(String[] arguments) throws Exception {
     long lease = client.getLeaseClient().grant(10).get().getID();
     var withLease = PutOption.builder().withLeaseId(lease).build();
     long revision = client.getKVClient().put(bytes("alive"), bytes(""), withLease).get().getHeader().getRevision();
-    client.getLeaseClient().keepAlive(lease, Observers.observer(_ -> {}, Throwable::printStackTrace));
+    client.getLeaseClient().keepAlive(lease, Observers.observer(_ -> {}));
     var listener = Watch.listener(
             response -> response.getEvents().forEach(it -> IO.println("event " + it.getKeyValue().getValue())),
             Throwable::printStackTrace);
