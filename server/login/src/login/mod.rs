@@ -41,8 +41,9 @@ use zeroize::Zeroizing;
 /// Maximum length of a user name. No user has a longer one.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Maximum queued passwords of one [`ClientClass`] of a tenant: five seconds of one thread.
-const CLASS_QUEUE_MAX: usize = 256;
+/// Maximum queued passwords of one [`ClientClass`] of a tenant. Each login scans the queue under a
+/// lock, so a longer one lets a flood delay the workers.
+const CLASS_QUEUE_MAX: usize = 64;
 /// Maximum time in the queue. Clients time out soon after.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// One thread per this many cores.
