@@ -109,9 +109,9 @@ async fn issue_9713_calls_are_answered_while_passwords_are_hashed() {
     }
 }
 
-/// Clients log in for each stream that they open, and open hundreds of streams after a restart.
+/// `token_lives.rs` has the exception for a long queue.
 #[tokio::test]
-async fn a_login_with_a_valid_token_of_the_same_user_returns_that_token() {
+async fn a_valid_token_does_not_replace_the_password_of_a_login() {
     holdfast_only!();
     let auth_server = AuthServer::start().await;
     auth_server
@@ -123,7 +123,7 @@ async fn a_login_with_a_valid_token_of_the_same_user_returns_that_token() {
     let raw = auth_server.anonymous();
     let token = raw.authenticate("u", &password_of("u")).await.unwrap();
     let known = raw.with_token(&token);
-    assert_eq!(known.authenticate("u", "anything").await.unwrap(), token);
+    known.authenticate("u", "anything").await.unwrap_err();
     known.authenticate("v", "anything").await.unwrap_err();
     // Changing the password invalidates the token.
     auth_server

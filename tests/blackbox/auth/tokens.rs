@@ -274,16 +274,21 @@ async fn an_unused_token_expires() {
 /// Otherwise, clients would have to log in again for each watch. Revoked access still ends a watch,
 /// as `revocation.rs` tests.
 #[tokio::test]
-async fn a_watch_outlives_its_token() {
+async fn a_watch_stream_outlives_its_token() {
     let (_server, raw) = short_lived().await;
     let login = async || raw.login("u", &password_of("u")).await.unwrap();
     let user = login().await;
-    let (mut watch, _) = RawWatch::on(&user, watch_key("a")).await;
+    // A watch would keep the token alive.
+    let mut watch = RawWatch::open(&user);
+    let id = watch.create(watch_key("a")).await.watch_id;
+    watch.cancel(id).await;
     expired(&user).await;
-    login().await.put(put("a", "1")).await.unwrap();
-    let events = watch.events(1).await;
-    assert_eq!(event_text(&events[0]), "+a=1@2");
-    // Unlike in etcd, new watches can be created too, because clients use one stream for all their
+    // Unlike in etcd, new watches can be created, because clients use one stream for all their
     // watches.
     assert_eq!(watch.create(watch_key("a")).await.canceled, is_reference());
+    if !is_reference() {
+        login().await.put(put("a", "1")).await.unwrap();
+        let events = watch.events(1).await;
+        assert_eq!(event_text(&events[0]), "+a=1@2");
+    }
 }

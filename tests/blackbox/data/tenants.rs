@@ -117,7 +117,12 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     );
     let running = Running::start(&mut ctl_of(&second, &new, "migrated", &start));
     running.wait_for_line("Following the source");
-    run(&second, &new, "migrated", "migrate finish");
+    run(
+        &second,
+        &new,
+        "migrated",
+        "migrate finish --accept-refused-clients",
+    );
     running.wait_for_line("The migration is finished");
     run(
         &first,
