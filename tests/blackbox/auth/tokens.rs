@@ -282,6 +282,7 @@ async fn a_watch_stream_outlives_its_token() {
     let mut watch = RawWatch::open(&user);
     let id = watch.create(watch_key("a")).await.watch_id;
     watch.cancel(id).await;
+    assert!(watch.next().await.canceled);
     expired(&user).await;
     // Unlike in etcd, new watches can be created, because clients use one stream for all their
     // watches.
