@@ -117,6 +117,7 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
             "TenantGetOwn",
             "TenantCertificates",
             "TenantSetClientCas",
+            "TenantSetOptionalCertificates",
             "TenantAudit",
         ];
         rpc.strip_prefix("Tenants/")
