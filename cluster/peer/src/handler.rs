@@ -122,7 +122,7 @@ pub trait PeerHandler: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(Status::unimplemented("no clients"))))
     }
 
-    /// Returns the tokens whose lifetime was extended.
+    /// Returns the tokens that were recently issued or extended.
     fn extended_tokens(&self) -> pb::ExtendedTokensResponse {
         pb::ExtendedTokensResponse::default()
     }

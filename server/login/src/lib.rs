@@ -18,5 +18,5 @@ mod token_uses;
 mod tokens;
 
 pub use identity::{AuthenticatedBy, ConnectionIdentity, Identified, token_of, unix_now};
-pub use token_uses::{TokenId, TokenUses};
+pub use token_uses::{PasswordProof, TokenId, TokenInUse, TokenUses};
 pub use tokens::{TokenScope, Tokens, TokensError};

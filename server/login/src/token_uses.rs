@@ -4,8 +4,13 @@
 //! gives a valid token its full lifetime again, up to a maximum after the login. Members exchange
 //! these extensions, because a client's next connection may lead to another member. Nothing is
 //! stored.
+//!
+//! A token's entry also has a proof of the password of its login. Go's clients log in again for
+//! each stream, all at once when a member stops, and send their token along. Hashing all their
+//! passwords could take longer than the TTL of their leases.
 
-use aws_lc_rs::digest;
+use aws_lc_rs::{digest, hmac};
+use holdfast_auth::PasswordHash;
 use holdfast_auth::token::Claims;
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
@@ -16,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Maximum extended tokens: about 4 MiB. An evicted token expires unless it is used again in time.
+/// Maximum known tokens: about 6 MiB. An evicted token expires unless it is used again in time.
 const TOKENS_MAX: usize = 65_536;
 
 /// Which uses extend a token.
@@ -49,12 +54,60 @@ pub struct TokenId {
     pub hash: u64,
 }
 
-/// When the extended tokens expire.
+impl TokenId {
+    /// The id of `token`, if it is one of this user.
+    pub fn new(tenant: TenantId, user: u64, token: &str) -> TokenId {
+        let digest = digest::digest(&digest::SHA256, token.as_bytes());
+        let hash = first_64_bits(digest.as_ref());
+        TokenId { tenant, user, hash }
+    }
+}
+
+/// Shows that a password matches a stored hash. It is a MAC with a token as its key, so only the
+/// token's holder could test guesses against it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PasswordProof(pub u64);
+
+impl PasswordProof {
+    /// What the entry of `token` has if a login with this password and hash has yielded it.
+    pub fn new(token: &str, stored: &PasswordHash, password: &[u8]) -> PasswordProof {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
+        let mut context = hmac::Context::with_key(&key);
+        // No hash contains the separator.
+        for part in [stored.as_str().as_bytes(), &[0], password] {
+            context.update(part);
+        }
+        PasswordProof(first_64_bits(context.sign().as_ref()))
+    }
+}
+
+fn first_64_bits(digest: &[u8]) -> u64 {
+    u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
+}
+
+/// A token as one member tells another about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenInUse {
+    /// The token.
+    pub id: TokenId,
+    /// How long it stays valid without a further use.
+    pub remaining_seconds: u64,
+    /// `None` if the sender has not learned of its login.
+    pub proof: Option<PasswordProof>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Entry {
+    /// In seconds since 1970.
+    expires_at: u64,
+    proof: Option<PasswordProof>,
+}
+
+/// The tokens that were recently issued or extended.
 pub struct TokenUses {
     rule: ExtendedBy,
     ttl: Duration,
-    /// In seconds since 1970.
-    expiries: Mutex<HashMap<TokenId, u64>>,
+    entries: Mutex<HashMap<TokenId, Entry>>,
 }
 
 impl TokenUses {
@@ -63,7 +116,7 @@ impl TokenUses {
         Arc::new(TokenUses {
             rule,
             ttl,
-            expiries: Mutex::default(),
+            entries: Mutex::default(),
         })
     }
 
@@ -84,63 +137,71 @@ impl TokenUses {
         token: &str,
         claims: &Claims,
     ) -> TokenLife {
-        let digest = digest::digest(&digest::SHA256, token.as_bytes());
-        let hash = digest.as_ref().first_chunk().copied().unwrap_or_default();
         let ends_at = claims
             .issued_at
             .saturating_add(self.rule.life_seconds_max());
         TokenLife {
             uses: self.clone(),
-            id: TokenId {
-                tenant,
-                user: claims.user_id,
-                hash: u64::from_be_bytes(hash),
-            },
+            id: TokenId::new(tenant, claims.user_id, token),
             known_expiry: claims.expires_at.into(),
             ends_at: ends_at.max(claims.expires_at),
         }
     }
 
-    /// The extended tokens, each with the seconds that it has left at `now`.
-    pub fn export(&self, now: u64) -> Vec<(TokenId, u64)> {
-        let expiries = self.expiries.lock();
-        let remaining = expiries
-            .iter()
-            .map(|(id, at)| (*id, at.saturating_sub(now)));
-        remaining.collect()
+    /// Notes a login, which has yielded the token `id` with the claim `expires_at`.
+    pub fn add_login(&self, id: TokenId, expires_at: u64, proof: PasswordProof) {
+        self.extend(id, expires_at, Some(proof));
+    }
+
+    /// Whether the login of the token `id` had this proof.
+    pub fn has_proof(&self, id: TokenId, proof: PasswordProof) -> bool {
+        let entry = self.entries.lock().get(&id).copied();
+        entry.unwrap_or_default().proof == Some(proof)
+    }
+
+    /// All known tokens at `now`.
+    pub fn export(&self, now: u64) -> Vec<TokenInUse> {
+        let entries = self.entries.lock();
+        let tokens = entries.iter().map(|(id, entry)| TokenInUse {
+            id: *id,
+            remaining_seconds: entry.expires_at.saturating_sub(now),
+            proof: entry.proof,
+        });
+        tokens.collect()
     }
 
     /// Adds another member's [`Self::export`], which was requested at `requested_at`.
-    pub fn import(&self, tokens: impl Iterator<Item = (TokenId, u64)>, requested_at: u64) {
-        for (id, seconds) in tokens {
+    pub fn import(&self, tokens: impl Iterator<Item = TokenInUse>, requested_at: u64) {
+        for token in tokens {
             // Rounded down. Otherwise two members could extend an unused token by their exchanges.
-            let seconds = seconds.min(self.ttl.as_secs()).saturating_sub(1);
-            if seconds > 0 {
-                self.extend(id, requested_at + seconds);
+            let seconds = token.remaining_seconds.min(self.ttl.as_secs());
+            if seconds > 1 {
+                self.extend(token.id, requested_at + seconds - 1, token.proof);
             }
         }
     }
 
-    fn extend(&self, id: TokenId, expires_at: u64) {
-        let mut expiries = self.expiries.lock();
-        if expiries.len() >= TOKENS_MAX && !expiries.contains_key(&id) {
-            make_room(&mut expiries);
+    fn extend(&self, id: TokenId, expires_at: u64, proof: Option<PasswordProof>) {
+        let mut entries = self.entries.lock();
+        if entries.len() >= TOKENS_MAX && !entries.contains_key(&id) {
+            make_room(&mut entries);
         }
-        let known = expiries.entry(id).or_default();
-        *known = expires_at.max(*known);
+        let entry = entries.entry(id).or_default();
+        entry.expires_at = entry.expires_at.max(expires_at);
+        entry.proof = entry.proof.or(proof);
     }
 
     /// Removes expired tokens.
     pub(crate) fn remove_expired(&self, now: u64) {
-        self.expiries
+        self.entries
             .lock()
-            .retain(|_, expires_at| *expires_at > now);
+            .retain(|_, entry| entry.expires_at > now);
     }
 }
 
 /// Evicts a sixteenth of the tokens: from the tenants that have most, there from the users that
 /// have most, and there those that expire first.
-fn make_room(expiries: &mut HashMap<TokenId, u64>) {
+fn make_room(entries: &mut HashMap<TokenId, Entry>) {
     /// Numbers each token within its group, in the present order.
     fn rank<G: PartialEq>(tokens: &mut [(usize, TokenId)], group: fn(&TokenId) -> G) {
         for of_group in tokens.chunk_by_mut(|one, next| group(&one.1) == group(&next.1)) {
@@ -149,14 +210,14 @@ fn make_room(expiries: &mut HashMap<TokenId, u64>) {
             }
         }
     }
-    let mut tokens = Vec::from_iter(expiries.keys().map(|id| (0, *id)));
-    tokens.sort_by_cached_key(|(_, id)| (id.tenant, id.user, Reverse(expiries[id])));
+    let mut tokens = Vec::from_iter(entries.keys().map(|id| (0, *id)));
+    tokens.sort_by_cached_key(|(_, id)| (id.tenant, id.user, Reverse(entries[id].expires_at)));
     rank(&mut tokens, |id| (id.tenant, id.user));
     tokens.sort_unstable_by_key(|(rank, id)| (id.tenant, *rank));
     rank(&mut tokens, |id| id.tenant);
     tokens.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
     for (_, id) in tokens.iter().take(TOKENS_MAX / 16) {
-        expiries.remove(id);
+        entries.remove(id);
     }
 }
 
@@ -179,8 +240,8 @@ impl fmt::Debug for TokenLife {
 impl TokenLife {
     /// When the token expires without a further use.
     pub(crate) fn expires_at(&self) -> u64 {
-        let extended = self.uses.expiries.lock().get(&self.id).copied();
-        let extended = extended.unwrap_or(0).min(self.ends_at);
+        let entry = self.uses.entries.lock().get(&self.id).copied();
+        let extended = entry.unwrap_or_default().expires_at.min(self.ends_at);
         self.known_expiry
             .fetch_max(extended, Ordering::Relaxed)
             .max(extended)
@@ -203,7 +264,7 @@ impl TokenLife {
         let is_alive = self.is_alive(now);
         let expires_at = (now + self.uses.ttl.as_secs()).min(self.ends_at);
         if is_alive && self.known_expiry.fetch_max(expires_at, Ordering::Relaxed) < expires_at {
-            self.uses.extend(self.id, expires_at);
+            self.uses.extend(self.id, expires_at, None);
         }
         is_alive
     }
@@ -285,6 +346,30 @@ mod tests {
         for member in [a, b] {
             assert_eq!(token(&member, (1, 1), "a").expires_at(), NOW + 500);
         }
+    }
+
+    #[test]
+    fn a_proof_reaches_other_members_and_fits_only_its_token_hash_and_password() {
+        let hash = |salt| {
+            let text = format!("$2a$05${salt}CCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW");
+            PasswordHash::parse(&text).unwrap()
+        };
+        let id = |text| TokenId::new(TenantId(1), 1, text);
+        let [a, b] = [(); 2].map(|()| uses(ExtendedBy::Streams));
+        let proof = PasswordProof::new("a", &hash('C'), b"right");
+        a.add_login(id("a"), NOW + TTL, proof);
+        // An extension neither replaces the proof nor keeps it out.
+        for member in [&a, &b] {
+            assert!(token(member, (1, 1), "a").extend_if_alive(NOW + 1));
+        }
+        b.import(a.export(NOW + 1).into_iter(), NOW + 1);
+        let fits = |text, salt, password: &[u8]| {
+            b.has_proof(id(text), PasswordProof::new(text, &hash(salt), password))
+        };
+        assert!(fits("a", 'C', b"right"));
+        assert!(!fits("a", 'C', b"wrong"));
+        assert!(!fits("a", 'D', b"right"));
+        assert!(!fits("b", 'C', b"right"));
     }
 
     #[test]

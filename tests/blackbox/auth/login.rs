@@ -109,7 +109,6 @@ async fn issue_9713_calls_are_answered_while_passwords_are_hashed() {
     }
 }
 
-/// `token_lives.rs` has the exception for a long queue.
 #[tokio::test]
 async fn a_valid_token_does_not_replace_the_password_of_a_login() {
     holdfast_only!();

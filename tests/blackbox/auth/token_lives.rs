@@ -40,6 +40,15 @@ fn holder(cluster: &Cluster, member: usize, token: &str) -> Raw {
     cluster.raw_as(member, "").with_token(token)
 }
 
+#[track_caller]
+fn wrong_password(login: Result<String, tonic::Status>) {
+    let refusal = login.unwrap_err();
+    assert!(
+        refusal.message().contains("authentication failed"),
+        "{refusal}"
+    );
+}
+
 async fn expiry(raw: &Raw) -> u64 {
     let mut access = AccessClient::new(raw.carrier.clone());
     let response = access.who_am_i(WhoAmIRequest {}).await.unwrap();
@@ -52,17 +61,13 @@ async fn a_login_with_a_valid_token_checks_the_password_and_gives_a_full_life() 
     let cluster = cluster_with_user(1).await;
     let old = holder(&cluster, 0, &new_token(&cluster).await);
     sleep(Duration::from_secs(2)).await;
-    let refusal = old.authenticate("u", "a wrong password").await.unwrap_err();
-    assert!(
-        refusal.message().contains("authentication failed"),
-        "{refusal}"
-    );
+    wrong_password(old.authenticate("u", "a wrong password").await);
     let new = old.authenticate("u", &password_of("u")).await.unwrap();
     assert!(expiry(&old.with_token(&new)).await >= expiry(&old).await + 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_a_long_queue_a_login_renews_only_a_valid_token_of_its_own_user() {
+async fn behind_a_long_queue_a_valid_token_does_not_replace_the_password() {
     holdfast_only!();
     let cluster = cluster_with_user(1).await;
     let root = cluster.raw(0);
@@ -76,9 +81,7 @@ async fn behind_a_long_queue_a_login_renews_only_a_valid_token_of_its_own_user()
         slow_users.push(user.name.clone());
         root.user_add_call(user).await.unwrap();
     }
-    let token = new_token(&cluster).await;
-    let user = holder(&cluster, 0, &token);
-    let first_expiry = expiry(&user).await;
+    let user = holder(&cluster, 0, &new_token(&cluster).await);
     let mut queue = JoinSet::new();
     for name in slow_users {
         let anyone = cluster.raw_as(0, "");
@@ -87,14 +90,41 @@ async fn behind_a_long_queue_a_login_renews_only_a_valid_token_of_its_own_user()
     let waiting = async || cluster.metric(0, "holdfast_passwords_waiting").await;
     let is_long = async || (waiting().await >= 20.0).then_some(());
     eventually(PATIENCE, "a long queue", is_long).await;
-    sleep(Duration::from_secs(1)).await;
 
+    wrong_password(user.authenticate("u", "a wrong password").await);
+    wrong_password(user.authenticate("root", &password_of("u")).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_with_the_token_of_the_last_one_needs_no_hash_on_any_member() {
+    holdfast_only!();
+    let cluster = cluster_with_user(3).await;
     let password = password_of("u");
-    assert_eq!(user.authenticate("u", &password).await.unwrap(), token);
-    assert!(expiry(&user).await > first_expiry);
-    user.authenticate("root", &password).await.unwrap_err();
-    root.user_revoke_role("u", "a").await.unwrap();
-    assert_ne!(user.authenticate("u", &password).await.ok(), Some(token));
+    let mut token = new_token(&cluster).await;
+    for member in [1, 2] {
+        // Members exchange tokens after each quarter of the TTL.
+        sleep(TTL / 2).await;
+        let hashes = async || {
+            cluster
+                .metric(member, "holdfast_password_hashing_seconds_count")
+                .await
+        };
+        let before = hashes().await;
+        let user = holder(&cluster, member, &token);
+        token = user.authenticate("u", &password).await.unwrap();
+        assert_eq!(hashes().await, before);
+        wrong_password(user.authenticate("u", "a wrong password").await);
+    }
+
+    let root = cluster.raw(2);
+    root.change_password("u", "another long password")
+        .await
+        .unwrap();
+    wrong_password(
+        holder(&cluster, 2, &token)
+            .authenticate("u", &password)
+            .await,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -32,6 +32,8 @@ pub(super) enum Task {
         attempt: Attempt,
         /// See [`Origin::is_known`].
         is_known: bool,
+        /// See [`super::Expected::Proven`].
+        is_proven: bool,
         stored: Option<PasswordHash>,
         /// The result, and how long to delay it.
         responder: Responder<(PasswordCheck, Duration)>,
@@ -100,12 +102,17 @@ impl PoolJob for Job {
     fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>> {
         let Job { shared, task, .. } = &*self;
         let Task::Check {
-            attempt, stored, ..
+            attempt,
+            stored,
+            is_proven,
+            ..
         } = task
         else {
             return Some(self);
         };
-        let Some(checked) = shared.lookup_cached(attempt, &self.password, stored.as_ref()) else {
+        let Some(checked) =
+            shared.lookup_cached(attempt, &self.password, stored.as_ref(), *is_proven)
+        else {
             return Some(self);
         };
         shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
@@ -134,6 +141,7 @@ impl PoolJob for Job {
             Task::Check {
                 attempt,
                 stored,
+                is_proven,
                 responder,
                 ..
             } => {
@@ -141,7 +149,9 @@ impl PoolJob for Job {
                     shared.unhashed.lock().release(&attempt, started_at);
                 }
                 let stored = stored.as_ref();
-                if let Some(cached) = shared.lookup_cached(&attempt, &self.password, stored) {
+                if let Some(cached) =
+                    shared.lookup_cached(&attempt, &self.password, stored, is_proven)
+                {
                     let _ = responder.send(Ok(cached));
                     return false;
                 }

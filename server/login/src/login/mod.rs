@@ -65,6 +65,15 @@ pub struct LoginOptions {
     pub metrics: HashingMetrics,
 }
 
+/// What a password is compared with.
+pub enum Expected {
+    /// The user's hash. `None` if the user does not exist or has no password.
+    Hash(Option<PasswordHash>),
+    /// A [`crate::PasswordProof`] shows that the password is right. The back-off still applies:
+    /// otherwise a token's holder could guess without a limit.
+    Proven,
+}
+
 /// Result of a password check.
 #[derive(Debug)]
 pub enum PasswordCheck {
@@ -195,8 +204,7 @@ impl Logins {
         }))
     }
 
-    /// Compares a password with the user's hash. `stored` is `None` if the user does not exist or
-    /// has no password. The password is wiped from memory after use.
+    /// Compares a password with the user's hash.
     ///
     /// # Errors
     /// The password was not checked because of the back-off, the load or its length. If the caller
@@ -206,10 +214,9 @@ impl Logins {
         tenant: TenantId,
         user: &str,
         source: Option<SocketAddr>,
-        password: Vec<u8>,
-        stored: Option<PasswordHash>,
+        password: Zeroizing<Vec<u8>>,
+        expected: Expected,
     ) -> Result<PasswordCheck, LoginError> {
-        let password = Zeroizing::new(password);
         let source = Source::of(source);
         if user.len() > NAME_BYTES_MAX {
             return Err(self.shared.count_error(LoginError::TooLong));
@@ -228,6 +235,10 @@ impl Logins {
                     return Err(self.shared.count_error(LoginError::Blocked(by)));
                 }
             }
+        };
+        let (stored, is_proven) = match expected {
+            Expected::Hash(stored) => (stored, false),
+            Expected::Proven => (None, true),
         };
         // An upgrade computes the new hash after verifying the old one, so it needs the larger of
         // the two amounts of memory.
@@ -254,6 +265,7 @@ impl Logins {
         let task = |responder| Task::Check {
             attempt,
             is_known: is_trusted,
+            is_proven,
             stored,
             responder,
         };
@@ -376,11 +388,15 @@ impl LoginState {
         attempt: &Attempt,
         password: &[u8],
         stored: Option<&PasswordHash>,
+        is_proven: bool,
     ) -> Option<(PasswordCheck, Duration)> {
         let now = Instant::now();
-        let result = self
-            .result_cache
-            .lookup_cached(attempt, stored, password, now)?;
+        let result = if is_proven {
+            CachedResult::Right
+        } else {
+            self.result_cache
+                .lookup_cached(attempt, stored, password, now)?
+        };
         let mut backoff = self.backoff.lock();
         Some(match result {
             CachedResult::Right => {

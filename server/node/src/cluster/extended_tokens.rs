@@ -2,10 +2,9 @@
 //! reopens its streams on another one, with the token that it has.
 
 use crate::Node;
-use holdfast_login::{TokenId, unix_now};
+use holdfast_login::{PasswordProof, TokenId, TokenInUse, unix_now};
 use holdfast_proto::peer::{ExtendedToken, ExtendedTokensResponse};
 use holdfast_storage::TenantId;
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// How soon a member that has connected is asked.
@@ -21,11 +20,12 @@ impl Node {
             .uses
             .iter()
             .flat_map(|uses| uses.export(unix_now()));
-        let tokens = all.map(|(id, remaining_seconds)| ExtendedToken {
-            tenant: id.tenant.0,
-            user_id: id.user,
-            hash: id.hash,
-            remaining_seconds,
+        let tokens = all.map(|token| ExtendedToken {
+            tenant: token.id.tenant.0,
+            user_id: token.id.user,
+            hash: token.id.hash,
+            remaining_seconds: token.remaining_seconds,
+            password_proof: token.proof.map(|proof| proof.0),
         });
         ExtendedTokensResponse {
             tokens: tokens.collect(),
@@ -58,24 +58,32 @@ impl Node {
                 user: token.user_id,
                 hash: token.hash,
             };
-            (id, token.remaining_seconds)
+            TokenInUse {
+                id,
+                remaining_seconds: token.remaining_seconds,
+                proof: token.password_proof.map(PasswordProof),
+            }
         });
         uses.import(tokens, requested_at);
     }
 }
 
-/// Asks each member for its extensions when it has connected, and then periodically.
+/// Asks all members for their extensions periodically, and when one has connected: in a rolling
+/// restart, the next one is then about to stop.
 pub async fn follow_extended_tokens(node: &Node) {
     let Some(uses) = &node.security.tokens.uses else {
         return;
     };
-    let mut asked_at = HashMap::<u64, Instant>::new();
+    let mut known = Vec::new();
+    let mut asked_at = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        asked_at.retain(|_, at| at.elapsed() < uses.refresh_interval());
-        let mut due = node.cluster.net.connected();
-        due.retain(|id| !asked_at.contains_key(id));
-        asked_at.extend(due.iter().map(|id| (*id, Instant::now())));
-        node.fetch_extended_tokens(due).await;
+        let connected = node.cluster.net.connected();
+        let has_new_member = connected.iter().any(|id| !known.contains(id));
+        known.clone_from(&connected);
+        if has_new_member || asked_at.elapsed() >= uses.refresh_interval() {
+            asked_at = Instant::now();
+            node.fetch_extended_tokens(connected).await;
+        }
     }
 }

@@ -114,10 +114,7 @@ impl<'a> AuthService<'a> {
         async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::Any)).await?;
-            let token = match self.passwords.renew_instead_of_hashing(call, &wire.name) {
-                Some(token) => token,
-                None => self.passwords.login(wire).await?,
-            };
+            let token = self.passwords.login(call, wire).await?;
             // The login may have waited for long. Other members reject the tokens of a member that
             // was removed in the meantime.
             self.connection.linearizable().await?;

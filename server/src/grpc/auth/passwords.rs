@@ -4,10 +4,10 @@ use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
 use holdfast_auth::token::Claims;
-use holdfast_auth::{AuthChange, AuthError, PasswordHash, User};
+use holdfast_auth::{AuthChange, AuthError, PasswordHash, TokenEpochs, User};
 use holdfast_config::ProfileSettings;
-use holdfast_login::login::{LoginError, PasswordCheck};
-use holdfast_login::{AuthenticatedBy, token_of, unix_now};
+use holdfast_login::login::{Expected, LoginError, PasswordCheck};
+use holdfast_login::{PasswordProof, TokenId, token_of, unix_now};
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
@@ -15,9 +15,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::{Command, Refusal, Tenant};
 use std::sync::Arc;
 use tonic::{Code, Status};
-
-/// With this many passwords in the queue, a login prefers to renew the token that it carries.
-const LONG_QUEUE: usize = 8;
+use zeroize::Zeroizing;
 
 fn login_refused(error: LoginError) -> Status {
     let code = match error {
@@ -81,31 +79,61 @@ impl<'a> Passwords<'a> {
             .map_err(login_refused)
     }
 
-    /// While the queue is long, gives the caller's valid token of user `name` its full life again,
-    /// and returns it. An open stream could extend it as far.
-    ///
-    /// Go's clients log in for each stream, all at once when a member restarts. Hashing all their
-    /// passwords could take longer than the TTL of their leases.
-    pub(crate) fn renew_instead_of_hashing(&self, call: &Call<'_>, name: &str) -> Option<String> {
-        let identity = call.identity().ok()?;
-        let uses = self.security.tokens.uses.as_ref()?;
-        let now = unix_now();
-        // The other members must learn of the extension before the token expires there.
-        let is_renewable = identity.authenticated_by == AuthenticatedBy::Token
-            && identity.name.as_deref() == Some(name)
-            && identity.expires_at()? > now + uses.refresh_interval().as_secs()
-            && self.tenant.auth().access(&identity.caller).is_ok();
-        if !is_renewable || self.security.logins.stats().waiting < LONG_QUEUE {
-            return None;
+    /// Whether the call carries a token that a login of `user` with this password has yielded.
+    fn is_proven(&self, call: &Call<'_>, user: &User, password: &[u8]) -> bool {
+        let token = token_of(call.metadata().as_ref());
+        let (Some(uses), Some(stored), Ok(Some(token))) =
+            (&self.security.tokens.uses, &user.password, token)
+        else {
+            return false;
+        };
+        let id = TokenId::new(self.tenant.id, user.id.0, token);
+        uses.has_proof(id, PasswordProof::new(token, stored, password))
+    }
+
+    /// Issues a token to `user`, whose `password` was just verified.
+    fn issue_token(
+        &self,
+        user: &User,
+        epochs: TokenEpochs,
+        password: &[u8],
+    ) -> Result<String, Status> {
+        let tokens = &self.security.tokens;
+        let claims = Claims {
+            user: user.name.to_string(),
+            user_id: user.id.0,
+            tenant: self.tenant.token_name(),
+            epoch: epochs.epoch,
+            credential: epochs.credential,
+            password: user.password.as_ref().map(PasswordHash::mark),
+            member: Some(self.identity.member),
+            issued_at: unix_now(),
+            expires_at: unix_now() + tokens.ttl().as_secs(),
+        };
+        let token = tokens.mint(&claims).map_err(|error| {
+            tracing::error!(%error, "cannot sign a token");
+            Status::internal("etcdserver: cannot sign a token")
+        })?;
+        // Without a signing key, logins are impossible here.
+        let token = token.ok_or_else(|| refuse(Refusal::Auth(AuthError::LoginFailed)))?;
+        if let (Some(uses), Some(stored)) = (&tokens.uses, &user.password) {
+            let id = TokenId::new(self.tenant.id, user.id.0, &token);
+            uses.add_login(
+                id,
+                claims.expires_at,
+                PasswordProof::new(&token, stored, password),
+            );
         }
-        identity.extend_token();
-        let full_life = self.connection.node().config.auth_token_ttl.as_secs();
-        let token = token_of(call.metadata().as_ref()).ok()??;
-        (identity.expires_at()? >= now + full_life).then(|| token.to_owned())
+        Ok(token)
     }
 
     /// Verifies a name and a password and returns a token.
-    pub(crate) async fn login(&self, wire: pb::AuthenticateRequest) -> Result<String, Status> {
+    pub(crate) async fn login(
+        &self,
+        call: &Call<'_>,
+        wire: pb::AuthenticateRequest,
+    ) -> Result<String, Status> {
+        let password = Zeroizing::new(wire.password.into_bytes());
         let find_user = || {
             let auth = self.tenant.auth();
             if !auth.is_enabled() {
@@ -115,7 +143,11 @@ impl<'a> Passwords<'a> {
             Ok(user.map(|user| (auth.epochs(&user), user)))
         };
         let user: Option<Arc<User>> = find_user()?.map(|(_, user)| user);
-        let stored = user.as_ref().and_then(|user| user.password.clone());
+        let expected = match &user {
+            Some(user) if self.is_proven(call, user, &password) => Expected::Proven,
+            Some(user) => Expected::Hash(user.password.clone()),
+            None => Expected::Hash(None),
+        };
         let checked = self
             .security
             .logins
@@ -123,8 +155,8 @@ impl<'a> Passwords<'a> {
                 self.tenant.id,
                 &wire.name,
                 self.connection.client_address,
-                wire.password.into_bytes(),
-                stored,
+                password.clone(),
+                expected,
             )
             .await
             .map_err(login_refused)?;
@@ -153,23 +185,7 @@ impl<'a> Passwords<'a> {
                 if current.id == user.id && current.credential == user.credential =>
             {
                 self.connection.move_to_user(&current);
-                let claims = Claims {
-                    user: current.name.to_string(),
-                    user_id: current.id.0,
-                    tenant: self.tenant.token_name(),
-                    epoch: epochs.epoch,
-                    credential: epochs.credential,
-                    password: current.password.as_ref().map(PasswordHash::mark),
-                    member: Some(self.identity.member),
-                    issued_at: unix_now(),
-                    expires_at: unix_now() + self.security.tokens.ttl().as_secs(),
-                };
-                let token = self.security.tokens.mint(&claims).map_err(|error| {
-                    tracing::error!(%error, "cannot sign a token");
-                    Status::internal("etcdserver: cannot sign a token")
-                })?;
-                // Without a signing key, logins are impossible here.
-                token.ok_or_else(|| refuse(Refusal::Auth(AuthError::LoginFailed)))
+                self.issue_token(&current, epochs, &password)
             }
             _ => Err(refuse(Refusal::Auth(AuthError::LoginFailed))),
         }

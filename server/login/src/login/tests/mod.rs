@@ -68,7 +68,13 @@ async fn try_password(
 ) -> Result<bool, LoginError> {
     let peer = Some(address(source));
     let password = text.as_bytes().to_vec();
-    let checked = logins.check(TenantId::DEFAULT, user, peer, password, stored);
+    let checked = logins.check(
+        TenantId::DEFAULT,
+        user,
+        peer,
+        password.into(),
+        Expected::Hash(stored),
+    );
     checked
         .await
         .map(|checked| matches!(checked, PasswordCheck::Right { .. }))
@@ -107,13 +113,38 @@ async fn only_the_stored_password_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_proven_password_needs_no_hash_but_obeys_the_back_off() {
+    let logins = logins();
+    let proven = || {
+        let (source, password) = (Some(address(1)), b"right".to_vec().into());
+        logins.check(TenantId::DEFAULT, "ann", source, password, Expected::Proven)
+    };
+    assert!(matches!(proven().await, Ok(PasswordCheck::Right { .. })));
+    assert_eq!(logins.stats().hashing_nanos, 0);
+    let hash = Some(stored());
+    for guess in 0_u32.. {
+        let checked = try_password(&logins, "ann", 1, &guess.to_string(), hash.clone()).await;
+        if checked.is_err() {
+            break;
+        }
+    }
+    assert!(matches!(proven().await, Err(LoginError::Blocked(_))));
+}
+
+#[tokio::test]
 async fn a_successful_login_upgrades_an_imported_hash() {
     let logins = logins();
     let text = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
     let imported = PasswordHash::parse(text).unwrap();
     let check = |password: &str| {
         let (password, stored) = (password.as_bytes().to_vec(), Some(imported.clone()));
-        logins.check(TenantId::DEFAULT, "ann", None, password, stored)
+        logins.check(
+            TenantId::DEFAULT,
+            "ann",
+            None,
+            password.into(),
+            Expected::Hash(stored),
+        )
     };
     assert!(matches!(check("U*V").await, Ok(PasswordCheck::Wrong)));
     let Ok(PasswordCheck::Right {
@@ -134,7 +165,13 @@ async fn overlong_passwords_and_names_are_refused_without_hashing() {
         let logins = logins.clone();
         async move {
             let source = Some(address(1));
-            let checked = logins.check(TenantId::DEFAULT, &user, source, password, None);
+            let checked = logins.check(
+                TenantId::DEFAULT,
+                &user,
+                source,
+                password.into(),
+                Expected::Hash(None),
+            );
             checked.await.map(|_| ())
         }
     };
