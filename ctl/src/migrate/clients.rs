@@ -3,19 +3,39 @@
 //! No server lists the credentials of its clients. So this tries the two kinds that it can: the
 //! certificate of `--from-cert`, which stands for all of its CA, and no certificate.
 
-use holdfast_client::{Error, Outcome};
+use holdfast_client::{Error, ErrorKind, Outcome};
 use holdfast_proto::admin::{HealthRequest, TenantGetOwnRequest};
 
 use super::{side::ImportClient, users};
 use crate::{Failure, cli::Globals, connect::Client};
 
 /// What happens to a client that has not logged in.
+#[derive(Debug, PartialEq)]
 enum Reception {
     /// The server has answered. It names its tenant only if the certificate suffices for that.
     Connected {
         tenant: Option<String>,
     },
     Refused,
+    /// The attempt has failed for another reason, which this names.
+    Unknown(String),
+}
+
+impl Reception {
+    fn of_error(error: &Error) -> Reception {
+        match error {
+            _ if error.kind() == ErrorKind::Unreachable => Reception::Unknown(error.to_string()),
+            _ if error.kind() == ErrorKind::Misconfigured => Reception::Refused,
+            // With TLS 1.3, a refused certificate shows only as a request whose connection breaks.
+            Error::Request(status) if std::error::Error::source(status).is_some() => {
+                Reception::Refused
+            }
+            Error::Request(status) if !Outcome::of(status).is_temporary() => {
+                Reception::Connected { tenant: None }
+            }
+            _ => Reception::Unknown(error.to_string()),
+        }
+    }
 }
 
 /// Connects to the endpoints of `side`, with the certificate of `holder` or with none.
@@ -32,14 +52,8 @@ async fn connect(side: &Globals, holder: Option<&Globals>) -> Result<Reception, 
         Ok(response) => Reception::Connected {
             tenant: Some(response.into_inner().tenant),
         },
-        Err(Error::Request(status)) if is_answer(&status) => Reception::Connected { tenant: None },
-        Err(_) => Reception::Refused,
+        Err(error) => Reception::of_error(&error),
     })
-}
-
-/// With TLS 1.3, a refused certificate shows only as a request whose connection breaks.
-fn is_answer(status: &tonic::Status) -> bool {
-    std::error::Error::source(status).is_none() && !Outcome::of(status).is_temporary()
 }
 
 async fn has_optional_certificates(target: &ImportClient<'_>) -> Result<bool, Failure> {
@@ -67,18 +81,44 @@ pub(super) async fn refused(
                 "The certificate {file} leads to tenant {other:?} at the target. Issue new certificates, or let its clients log in at the tenant's host name."
             )),
             Reception::Connected { .. } => {}
+            Reception::Unknown(cause) => problems.push(format!(
+                "It is unknown whether the target accepts the certificate {file}: {cause}"
+            )),
         }
     }
     // Clients without any credentials are the subject of --accept-missing-users.
-    if users::has_auth(source_client).await?
-        && matches!(connect(source, None).await?, Reception::Connected { .. })
-        && matches!(connect(target, None).await?, Reception::Refused)
-        && !has_optional_certificates(target_client).await?
-    {
-        problems.push(
-            "The source accepts clients with only a password, but the target requires a certificate. Issue certificates, or run `tenant set-certificates optional` and let the clients use the tenant's host name."
-                .to_owned(),
-        );
+    if users::has_auth(source_client).await? && !has_optional_certificates(target_client).await? {
+        match (connect(source, None).await?, connect(target, None).await?) {
+            (Reception::Refused, _) | (_, Reception::Connected { .. }) => {}
+            (Reception::Connected { .. }, Reception::Refused) => problems.push(
+                "The source accepts clients with only a password, but the target requires a certificate. Issue certificates, or run `tenant set-certificates optional` and let the clients use the tenant's host name."
+                    .to_owned(),
+            ),
+            (Reception::Unknown(cause), _) | (_, Reception::Unknown(cause)) => problems.push(format!(
+                "It is unknown whether the source has clients with only a password that the target refuses: {cause}"
+            )),
+        }
     }
     Ok(problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::Status;
+
+    #[test]
+    fn a_timeout_or_a_starting_member_is_no_refusal() {
+        for status in [
+            Status::deadline_exceeded("context deadline exceeded"),
+            Status::unavailable("etcdserver: not ready"),
+        ] {
+            let unknown = Reception::Unknown(status.message().to_owned());
+            assert_eq!(
+                Reception::of_error(&Error::Request(status.clone())),
+                unknown
+            );
+            assert_eq!(Reception::of_error(&Error::Connect(status)), unknown);
+        }
+    }
 }
