@@ -6,10 +6,14 @@ use crate::{
 };
 use holdfast_proto::etcdserverpb as pb;
 
-/// Floods the server with logins that avoid its back-off: correct passwords cause none, and the
-/// back-off for each user does not apply to new names.
+/// Correct passwords cause no back-off.
 pub(super) fn logins(attacker: &Attacker) {
     attacker.flood(16, 300, AUTHENTICATE, &login("alice", PASSWORD));
+    guesses(attacker);
+}
+
+/// The back-off for each user does not apply to new names.
+pub(super) fn guesses(attacker: &Attacker) {
     attacker.flood(8, 100, AUTHENTICATE, &login("root", "a wrong password"));
     attacker.flood_with(8, 100, AUTHENTICATE, |number| {
         frame(&login(&numbered("user-", number), "a wrong password"))

@@ -242,6 +242,12 @@ const WITH_OWN_LOOPS: &[Attack] = &[
     )
     .by(Privilege::Nobody),
     attack(
+        "guesses",
+        "wrong passwords for root and others",
+        auth::guesses,
+    )
+    .by(Privilege::Nobody),
+    attack(
         "role-changes",
         "10,000 new roles in flight, with the role root",
         auth::add_roles,
