@@ -21,6 +21,7 @@ use holdfast_storage::backend::{IncomingStore, ReplaceError};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::{LogPosition, TenantId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -241,7 +242,7 @@ impl Machine {
         let mut registry = state.registry;
         registry.continue_change_count(&tenants.registry());
         // After the loop, `gone` has the tenants that this member knows and the snapshot does not.
-        let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
+        let mut gone: BTreeSet<TenantId> = tenants.by_id.read().keys().copied().collect();
         let mut replaced = Vec::new();
         for (
             id,
@@ -260,7 +261,7 @@ impl Machine {
                     }
                 }
             };
-            gone.retain(|other| *other != id);
+            gone.remove(&id);
             let Some(record) = registry.get(id) else {
                 continue;
             };
@@ -285,6 +286,7 @@ impl Machine {
             }
         }
         // Schedule the erasure of removed tenants that still have data or encryption keys here.
+        let gone = Vec::from_iter(gone);
         let with_keys = tenants.store.tenants_with_keys();
         tenants
             .purged
