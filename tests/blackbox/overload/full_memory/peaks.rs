@@ -20,7 +20,15 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 use tonic::{Code, Status};
 
-const SLOW: Duration = Duration::from_secs(900);
+fn limit_mib() -> u64 {
+    env::var("HOLDFAST_MEMORY_MIB").map_or(512, |text| text.parse().unwrap())
+}
+
+/// The time limit of one step. The work grows with the state: a compaction, for example, pauses
+/// after every 1,000 rows.
+fn patience() -> Duration {
+    Duration::from_secs(900 * limit_mib().div_ceil(512))
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum Filling {
@@ -77,8 +85,7 @@ struct Trial {
 
 impl Trial {
     fn start() -> Trial {
-        let mib = env::var("HOLDFAST_MEMORY_MIB").map_or(512, |text| text.parse().unwrap());
-        let (site, limit) = (Site::new(), mib * MIB);
+        let (site, limit) = (Site::new(), limit_mib() * MIB);
         let options = ClusterOptions::new()
             .idle_neighbour()
             .flag(format!("--memory-limit-bytes={limit}"))
@@ -139,7 +146,7 @@ impl Trial {
         for index in cluster.running() {
             let (root, pid) = (cluster.raw(index), cluster.member(index).pid());
             let neighbour = cluster.client(Tenant::Neighbour, index, "root");
-            eventually(SLOW, "the member serves", async || {
+            eventually(patience(), "the member serves", async || {
                 assert!(peak_rss_bytes(pid) > 0, "{name}: m{index} has ended");
                 root.range(get("k")).await.ok()?;
                 let written = neighbour.put(put("k", name)).await;
@@ -169,7 +176,10 @@ impl Trial {
             .client_flags(Tenant::Inside, "root");
         let mut command = crate::data::ctl(&self.site.path(""), line);
         command.arg(format!("--endpoints={}", self.cluster.member(0).endpoint()));
-        command.env("ETCDCTL_COMMAND_TIMEOUT", format!("{}s", SLOW.as_secs()));
+        command.env(
+            "ETCDCTL_COMMAND_TIMEOUT",
+            format!("{}s", patience().as_secs()),
+        );
         outcome(command.args(flags)).unwrap();
     }
 
@@ -180,7 +190,7 @@ impl Trial {
         let started_at = Instant::now();
         (0..3).for_each(|index| self.cluster.launch(index));
         self.end_step("restart").await;
-        eventually(SLOW, "the backups are verified", async || {
+        eventually(patience(), "the backups are verified", async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let (leader, elapsed) = (self.cluster.leader().await, started_at.elapsed());
             let age = self
@@ -199,7 +209,7 @@ impl Trial {
         let _ = self.cluster.raw(1).hash_kv(0).await;
         let is_done =
             async || (logged(&self.cluster, 1, "repaired a tenant") > before).then_some(());
-        eventually(SLOW, "the repair", is_done).await;
+        eventually(patience(), "the repair", is_done).await;
         self.end_step("repair").await;
     }
 
@@ -243,21 +253,21 @@ impl Trial {
             );
             for end in "123456789abcdefg".chars() {
                 let delete = async || root.delete(del_range("k", &format!("k{end}"))).await.ok();
-                eventually(SLOW, "a part is deleted", delete).await;
+                eventually(patience(), "a part is deleted", delete).await;
             }
         }
         // A watch gets the events, or ends as compacted if they exceed its share of the memory.
-        let event = watch.next_within(SLOW).await.unwrap();
+        let event = watch.next_within(patience()).await.unwrap();
         assert!(!event.events.is_empty() || event.compact_revision > 0);
         drop(watch);
         self.end_step("delete").await;
         for _ in 0..2 {
             root.compact(root.revision().await).await.unwrap();
             let written = async || root.put(put("after", "")).await.ok();
-            eventually(SLOW, "the tenant writes again", written).await;
+            eventually(patience(), "the tenant writes again", written).await;
         }
         let is_free = async || (root.status().await.ok()?.db_size_in_use < 1 << 20).then_some(());
-        eventually(SLOW, "the compacted rows are removed", is_free).await;
+        eventually(patience(), "the compacted rows are removed", is_free).await;
         self.end_step("compaction").await;
     }
 }
