@@ -28,7 +28,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The error of the last attempt.
+    /// The error of the last attempt. One of a member that was reached in the last round is
+    /// preferred to a failed connection.
     pub async fn call<T, R>(&self, retry: Retry, request: impl Fn(Link) -> R) -> Result<T, Error>
     where
         R: Future<Output = Result<Response<T>, Status>>,
@@ -125,6 +126,9 @@ struct Attempts {
     has_started_round: bool,
     /// Whether an error of this round is temporary, so that another round may succeed.
     may_recover: bool,
+    /// The latest error of this round from a member that was reached. It says why the cluster does
+    /// not serve, which a failed connection to another member does not.
+    error_of_member: Option<Error>,
 }
 
 impl Attempts {
@@ -141,6 +145,7 @@ impl Attempts {
             queue: VecDeque::new(),
             has_started_round: false,
             may_recover: false,
+            error_of_member: None,
         }
     }
 
@@ -188,12 +193,18 @@ impl Attempts {
             (Error::Request(_), code) => code == Code::Unavailable && self.retry == Retry::Safe,
             _ => true,
         };
-        if self.queue.is_empty() {
-            if !self.may_recover || Instant::now() + ROUND_DELAY >= self.deadline {
-                return Err(error);
+        let is_unreachable = error.kind() == ErrorKind::Unreachable;
+        if !self.queue.is_empty() {
+            if !is_unreachable {
+                self.error_of_member = Some(error);
             }
-            sleep(ROUND_DELAY).await;
+            return Ok(());
         }
+        let earlier = self.error_of_member.take().filter(|_| is_unreachable);
+        if !self.may_recover || Instant::now() + ROUND_DELAY >= self.deadline {
+            return Err(earlier.unwrap_or(error));
+        }
+        sleep(ROUND_DELAY).await;
         Ok(())
     }
 }

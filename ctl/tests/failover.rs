@@ -1,6 +1,10 @@
 //! Tests which requests are sent to a second endpoint after the first has failed.
 
-use std::{io, process::Command, sync::mpsc};
+use std::{
+    io,
+    process::{Command, Output},
+    sync::mpsc,
+};
 
 use tonic::{Code, Status};
 
@@ -52,4 +56,50 @@ fn only_a_read_fails_over_after_a_timeout() {
     let timeout = Some((Code::DeadlineExceeded, "context deadline exceeded"));
     assert_eq!(count_attempts("get k", timeout), 2);
     assert_eq!(count_attempts("put k v", timeout), 1);
+}
+
+/// A member that waits for a majority, and an address at which nothing listens.
+fn starting_and_stopped_members() -> [String; 2] {
+    let starting = grpc::start(None, |_| {
+        let status = Status::unavailable("etcdserver: not ready: waiting for a majority");
+        std::future::ready(Ok(status.into_http()))
+    });
+    [starting, "127.0.0.1:1".to_owned()]
+}
+
+fn run_at(endpoints: [&str; 2], line: &str) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_holdfastctl"))
+        .args(["--endpoints", &endpoints.join(",")])
+        .args(line.split(' '))
+        .env_clear()
+        .envs(crate::LONG_TIMEOUTS)
+        .env("ETCDCTL_DIAL_TIMEOUT", "2s")
+        .output()
+        .expect("the binary runs")
+}
+
+#[test]
+fn the_error_of_a_running_member_is_preferred_to_a_failed_connection() {
+    let [starting, stopped] = starting_and_stopped_members();
+    for line in ["get k", "put k v", "--user=ann:secret get k"] {
+        for endpoints in [[&*starting, &stopped], [&*stopped, &starting]] {
+            let error = String::from_utf8(run_at(endpoints, line).stderr).unwrap();
+            assert!(error.contains("waiting for a majority"), "{line}: {error}");
+        }
+    }
+}
+
+#[test]
+fn without_a_list_of_members_status_shows_each_endpoint_with_its_own_error() {
+    let [starting, stopped] = starting_and_stopped_members();
+    let output = run_at([&starting, &stopped], "status");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    for (endpoint, cause) in [
+        (starting, "The server says: not ready"),
+        (stopped, "There is no answer"),
+    ] {
+        let problem = format!("Member {endpoint} does not answer. {cause}");
+        assert!(text.contains(&problem), "{text}");
+    }
 }

@@ -325,7 +325,7 @@ fn member_warnings(sample: &Sample, member: &Member) -> Vec<Warning> {
             return vec![warning(
                 format!("Member {name} does not answer."),
                 format!(
-                    "{} It is down, or cannot be reached from here. On its machine, see the log:",
+                    "{} It is down, starting, or cannot be reached from here. On its machine, see the log:",
                     problem.0
                 ),
                 LOG_COMMAND,

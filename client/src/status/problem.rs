@@ -43,7 +43,9 @@ impl From<Status> for Problem {
                  with --user or with the certificate of a user."
             ),
             Code::DeadlineExceeded => "There is no answer in time.".to_owned(),
-            _ if is_member_failure(&status) => format!("There is no answer: {cause}."),
+            _ if is_member_failure(&status) && kind != ErrorKind::NotReady => {
+                format!("There is no answer: {cause}.")
+            }
             _ => format!("The server says: {cause}."),
         })
     }

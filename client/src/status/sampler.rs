@@ -307,10 +307,8 @@ impl Samples {
 struct EndpointResponses {
     identities: Vec<EndpointIdentity>,
     refusing_endpoint: Option<String>,
-    /// The error of one endpoint that has failed.
-    problem: Option<Problem>,
-    /// Whether an endpoint has refused the user.
-    is_user_refused: bool,
+    /// The endpoints that have failed, each as a member that is named by its address.
+    failed: Vec<Member>,
 }
 
 /// Takes samples, and keeps its connections from one sample to the next.
@@ -388,14 +386,9 @@ impl<'a> Sampler<'a> {
             sample_member(self, listed, endpoint.cloned(), with_top)
         }))
         .await;
-        // If no member list was ever read, the first endpoint stands in for the members.
-        if let Some(problem) = collected.problem.filter(|_| members.is_empty()) {
-            let endpoint = self.endpoints.first();
-            let name = endpoint.map(|e| e.target().to_string()).unwrap_or_default();
-            members.push(Member {
-                refuses_user: collected.is_user_refused,
-                ..Member::without_response(0, name, problem)
-            });
+        // If no member list was ever read, the endpoints stand in for the members.
+        if members.is_empty() {
+            members = collected.failed;
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
         self.prefer_working_endpoint(&members);
@@ -438,12 +431,17 @@ impl<'a> Sampler<'a> {
                 }
                 Ok(Err(status)) => {
                     if split::is_refusal(&status) {
-                        collected.refusing_endpoint = Some(address);
+                        collected.refusing_endpoint = Some(address.clone());
                     }
-                    collected.is_user_refused |= is_user_refused(&status);
-                    collected.problem = Some(status.into());
+                    collected.failed.push(Member {
+                        refuses_user: is_user_refused(&status),
+                        ..Member::without_response(0, address, status.into())
+                    });
                 }
-                Err(_) => collected.problem = Some(TIMEOUT_MESSAGE.into()),
+                Err(_) => {
+                    let member = Member::without_response(0, address, TIMEOUT_MESSAGE.into());
+                    collected.failed.push(member);
+                }
             }
         }
         // Keep the links of URLs that are still advertised, add new ones, and drop the rest.
