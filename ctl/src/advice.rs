@@ -26,9 +26,12 @@ impl Advisor for FlagAdvisor {
     fn advise<'a>(&'a self, target: &'a Target, symptom: Symptom) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
             match symptom {
-                Symptom::NothingListens => Some(format!(
-                    "nothing listens on {target}: start the server, or give its address with --endpoints"
-                )),
+                Symptom::NothingListens => {
+                    let text = format!(
+                        "nothing listens on {target}: start the server, or give its address with --endpoints"
+                    );
+                    Some(with_flag_names(text, &self.files))
+                }
                 Symptom::NoClientApi => Some(not_the_client_port(target)),
                 Symptom::ConnectionFails => {
                     let tls = self.tls.as_ref();

@@ -35,6 +35,8 @@ pub struct TlsFiles {
     pub(crate) insecure_skip_verify: bool,
     /// Whether the files come from flags of a command, such as `--from-cert`.
     pub(crate) is_for_other_cluster: bool,
+    /// The host name for the handshake, instead of the endpoint's.
+    pub(crate) server_name: Option<String>,
 }
 
 /// 2 MiB, as in etcd's client: the server's limit of 1.5 MiB and some reserve.
@@ -87,6 +89,7 @@ impl Globals {
                 insecure_transport: false,
                 insecure_skip_verify: false,
                 is_for_other_cluster: false,
+                server_name: None,
             },
             credentials: None,
             write_out: "simple".to_owned(),
@@ -118,6 +121,7 @@ impl Globals {
                 insecure_transport: true,
                 insecure_skip_verify: false,
                 is_for_other_cluster: true,
+                server_name: None,
             },
             credentials: Credentials::of_user(user, ""),
             write_out: self.write_out.clone(),
@@ -173,6 +177,7 @@ impl TlsFiles {
             insecure_transport: args.insecure_transport,
             insecure_skip_verify: args.insecure_skip_tls_verify,
             is_for_other_cluster: false,
+            server_name: None,
         })
     }
 
@@ -188,6 +193,7 @@ impl TlsFiles {
             cert_file: self.cert.as_ref().map(Into::into),
             key_file: self.key.as_ref().map(Into::into),
             insecure_skip_verify: self.insecure_skip_verify,
+            server_name: self.server_name.clone(),
             ..ClientTlsSettings::default()
         }
     }

@@ -1,6 +1,7 @@
 //! `holdfastctl migrate` from a real etcd.
 
 use super::{all_keys, ctl, ctl_of, etcd, random, run};
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
     Kind, PATIENCE, Raw, Running, Server,
     checker::{Load, Watcher},
@@ -407,7 +408,12 @@ async fn make_mirror_of_etcdctl_is_a_way_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
     holdfast_only!();
-    let (old_site, site) = (Site::new(), Site::new());
+    let old_site = Site::new();
+    let site = Site::with_server(&TestLeaf::server(&[
+        "127.0.0.1",
+        "localhost",
+        "a.etcd.test",
+    ]));
     let target = site.strict(&["--tenant-domain=etcd.test"]);
     // Clients of one source have only passwords, and those of the other share a foreign CA.
     let (by_password, by_certificate) = (Server::etcd(), old_site.strict(&[]));
@@ -427,6 +433,15 @@ async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
         by_certificate.port,
         old_site.path("ca.crt").display()
     );
+    // The CA of a third source is the platform's, and its certificate names no user.
+    let by_platform_ca = site.etcd(&[]);
+    site.client("nobody")
+        .write(&site.path(""), "nobody")
+        .unwrap();
+    let platform_tls = format!(
+        "--from=https://127.0.0.1:{} --from-cacert=ca.crt --from-cert=nobody.crt --from-key=nobody.key",
+        by_platform_ca.port
+    );
     let cases = [
         (
             "a",
@@ -440,16 +455,33 @@ async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
             by_certificate.root().await,
             "refuses the certificate",
         ),
+        (
+            "c",
+            platform_tls,
+            by_platform_ca.root().await,
+            "leads to tenant \"default\"",
+        ),
+        (
+            "d",
+            format!("--from={} {user}", by_password.endpoint()),
+            old.login("root", PASSWORD).await.unwrap(),
+            "cannot connect to d.etcd.test",
+        ),
     ];
     for (tenant, from, source, problem) in &cases {
+        let certificates = if *tenant == "d" {
+            "optional"
+        } else {
+            "required"
+        };
         run(
             &site,
             &target,
             "default",
-            &format!("tenant create {tenant} --out={tenant}"),
+            &format!("tenant create {tenant} --out={tenant} --certificates={certificates}"),
         );
         let migrate = |line| ctl_of(&site, &target, tenant, &format!("migrate {line} {from}"));
-        Running::start(&mut migrate("start")).wait_for_line(problem);
+        Running::start(&mut migrate("start --accept-missing-users")).wait_for_line(problem);
         let refusal = outcome(&mut migrate("finish")).unwrap_err();
         assert!(
             refusal.contains(problem) && refusal.contains("not fenced"),
