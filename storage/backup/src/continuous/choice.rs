@@ -67,10 +67,14 @@ impl Wanted {
             Target::Newest => true,
             Target::Second(second) => {
                 let time_ms = second.saturating_mul(1_000);
-                manifest
-                    .periods
-                    .iter()
-                    .any(|it| it.stamp(time_ms).is_some())
+                // A period begins with the process of a member, and so before the first backups of
+                // a timeline that this member has begun later.
+                let has_backup = |stamp| {
+                    let mut chains = manifest.histories.values().flat_map(|it| &it.chains);
+                    chains.any(|chain| chain.first_time <= stamp)
+                };
+                let mut stamps = manifest.periods.iter().filter_map(|it| it.stamp(time_ms));
+                stamps.any(has_backup)
             }
             Target::Revision(revision) => manifest.tenants().any(|(uid, history)| {
                 let is_named = |name: &String| name == uid || *name == history.name;
@@ -208,6 +212,46 @@ impl Timelines {
             parallel: parallel.into_iter().map(open).collect(),
             unreadable: self.unreadable_after(chosen),
             ..open(chosen)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::continuous::Chain;
+    use crate::continuous::clock::Period;
+    use crate::continuous::manifest::History;
+
+    /// A timeline of a process that has run since 10 s.
+    fn written(parent: &str, from: u64, to: u64) -> Manifest {
+        let chain = Chain {
+            first_time: from,
+            ..Chain::default()
+        };
+        let history = History {
+            chains: vec![chain],
+            ..History::default()
+        };
+        Manifest {
+            parent: parent.to_owned(),
+            began_ms: from,
+            periods: vec![Period { from: 10_000, to }],
+            histories: [("tenant".to_owned(), history)].into(),
+            ..Manifest::default()
+        }
+    }
+
+    #[test]
+    fn a_second_before_the_first_backups_of_a_timeline_is_sought_in_its_parent() {
+        let timelines = [
+            ("a".to_owned(), written("", 10_000, 60_000)),
+            ("b".to_owned(), written("a", 61_000, 90_000)),
+        ];
+        let lineage = Lineage(timelines.into());
+        for (second, timeline) in [(30, "a"), (70, "b")] {
+            let wanted = Wanted::new(None, Target::Second(second));
+            assert_eq!(wanted.find(&lineage, "b").0, timeline);
         }
     }
 }
