@@ -405,6 +405,27 @@ async fn make_mirror_of_etcdctl_is_a_way_back() {
     }
 }
 
+/// Turns authentication on, with the users `root` and `alice`.
+async fn with_passwords(server: &Server) -> Raw {
+    let raw = server.raw().await;
+    for user in ["root", "alice"] {
+        raw.user_add(user, PASSWORD).await.unwrap();
+        raw.user_grant_role(user, "root").await.unwrap();
+    }
+    raw.enable_auth().await.unwrap();
+    raw
+}
+
+/// The flags for a source with TLS. Writes its certificate for `name` to the directory of `target`.
+fn source_flags((source, port): (&Site, u16), name: &str, target: &Site) -> String {
+    let file = format!("old-{name}");
+    source.client(name).write(&target.path(""), &file).unwrap();
+    format!(
+        "--from=https://127.0.0.1:{port} --from-cacert={} --from-cert={file}.crt --from-key={file}.key",
+        source.path("ca.crt").display()
+    )
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
     holdfast_only!();
@@ -417,31 +438,12 @@ async fn the_source_is_not_fenced_while_the_target_would_refuse_its_clients() {
     let target = site.strict(&["--tenant-domain=etcd.test"]);
     // Clients of one source have only passwords, and those of the other share a foreign CA.
     let (by_password, by_certificate) = (Server::etcd(), old_site.strict(&[]));
-    let old = by_password.raw().await;
-    for user in ["root", "alice"] {
-        old.user_add(user, PASSWORD).await.unwrap();
-        old.user_grant_role(user, "root").await.unwrap();
-    }
-    old.enable_auth().await.unwrap();
-    old_site
-        .client("root")
-        .write(&site.path(""), "old")
-        .unwrap();
+    let old = with_passwords(&by_password).await;
     let user = format!("--from-user=root:{PASSWORD}");
-    let tls = format!(
-        "--from=https://127.0.0.1:{} --from-cacert={} --from-cert=old.crt --from-key=old.key",
-        by_certificate.port,
-        old_site.path("ca.crt").display()
-    );
+    let tls = source_flags((&old_site, by_certificate.port), "root", &site);
     // The CA of a third source is the platform's, and its certificate names no user.
     let by_platform_ca = site.etcd(&[]);
-    site.client("nobody")
-        .write(&site.path(""), "nobody")
-        .unwrap();
-    let platform_tls = format!(
-        "--from=https://127.0.0.1:{} --from-cacert=ca.crt --from-cert=nobody.crt --from-key=nobody.key",
-        by_platform_ca.port
-    );
+    let platform_tls = source_flags((&site, by_platform_ca.port), "nobody", &site);
     let cases = [
         (
             "a",
