@@ -73,6 +73,41 @@ pub(crate) const MANUAL_TESTS: &[Tests] = &[
 
 pub(crate) const SUITES: &[Suite] = &[
     Suite {
+        name: "slow",
+        about: "the ignored tests of the modules that take too long for tier 2",
+        tools: &[TIER_2],
+        parts: &[
+            Ignored(blackbox(
+                "cluster::catchup:: cluster::force:: cluster::held_apply:: cluster::long_apply:: \
+                 damage::second_fault::",
+            )),
+            Ignored(blackbox(
+                "disk_faults::heavy_writes:: disk_faults::interrupted_start:: \
+                 disk_faults::reclaiming:: disk_faults::slow_receiver:: disk_faults::thin_volume::",
+            )),
+            Ignored(blackbox(
+                "encryption::vault:: moves::backups:: moves::faults:: moves::lost_site::",
+            )),
+            Ignored(blackbox(
+                "http2::h2spec:: http2::heads:: security::peers::snapshots::",
+            )),
+            Ignored(blackbox(
+                "overload::expensive_requests:: tenants::large_requests:: tenants::resources::",
+            )),
+            Ignored(blackbox(
+                "console::editing:: console::tenants:: console::tour::",
+            )),
+            Ignored(blackbox(
+                "benchmark::a_busy_ benchmark::all_ benchmark::calls_ benchmark::one_",
+            )),
+            Ignored(tests(
+                "holdfast-backup",
+                "continuous::tests::model:: continuous::tests::seconds::",
+            )),
+            Ignored(tests("holdfast-login", "identity::model::")),
+        ],
+    },
+    Suite {
         name: "endurance",
         about: "an hour of overlapping faults and operations, and an hour of steady traffic",
         tools: &[&[PROMETHEUS, VAULT]],
