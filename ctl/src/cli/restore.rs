@@ -18,6 +18,7 @@ pub(crate) enum RestoreCommand {
     ///
     /// Run this once for each member, with the same backup and --restore-time. It reads the member's
     /// settings, and the member must then start with the same ones. A failure leaves nothing.
+    /// After an interruption, no member starts on the directory: repeat the command.
     Cluster(RestoreClusterArgs),
     /// Bring the tenants of a lost cluster into another one that runs.
     ///

@@ -78,10 +78,10 @@ impl Found {
             0 => "",
             _ => ", or leave tenants out with --exclude, the same on all members",
         };
-        Err(
-            format!("the backups are incomplete:\n{lines}Choose another state with --at{advice}")
-                .into(),
+        Err(format!(
+            "this state cannot be restored:\n{lines}Choose another state with --at{advice}"
         )
+        .into())
     }
 
     /// Moves the tenants that fail `check` to the failures.

@@ -128,7 +128,7 @@ fn decryptable<'a>(
             key.envelope().map_or("--backup-key-file", |_| "--backup-key")
         )),
         // Otherwise a forged plain file would pass for an authenticated one.
-        (None, Some(_)) => Err("it has a single tenant, and was not saved with a backup key: omit --backup-key-file and give --tenant=default to accept that".to_owned()),
+        (None, Some(_)) => Err("it has a single tenant, and was not saved with a backup key: to accept that, omit the key, or give --tenant=default if the key is among a member's settings".to_owned()),
         _ => Ok(platform.zip(keys)),
     }
 }

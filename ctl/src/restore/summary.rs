@@ -27,7 +27,7 @@ impl Found {
             text += &format!("Tenant {name}: NOT RESTORED: {reason}.\n");
         }
         let (level, release) = (self.level(), first_release(self.level()));
-        text + &format!("Format level {level}, for Holdfast {release} or later\n")
+        text + &format!("It restores to format level {level}, for Holdfast {release} or later\n")
     }
 
     /// The format level of the backup, which a restored cluster keeps.
