@@ -127,6 +127,9 @@ pub trait PeerHandler: Send + Sync + 'static {
         pb::ExtendedTokensResponse::default()
     }
 
+    /// Notes that a login on another member has yielded `token`.
+    fn note_login(&self, _token: pb::ExtendedToken) {}
+
     /// Returns a page of the revocations that this member can read of a tenant.
     fn revocations(
         &self,

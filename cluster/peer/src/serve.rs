@@ -411,6 +411,12 @@ impl InboundConnection {
                 self.authenticate_hello(message.hello).await?;
                 Ok(unary_response(&handler.extended_tokens()))
             }
+            Some("Login") => {
+                let message: pb::LoginRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello).await?;
+                handler.note_login(message.token.unwrap_or_default());
+                Ok(unary_response(&pb::LoginResponse {}))
+            }
             Some("Prove") => {
                 let proof: pb::Proof = read_single_message(frames).await?;
                 let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);

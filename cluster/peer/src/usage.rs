@@ -1,4 +1,4 @@
-//! The calls with which a member collects the usage of tenants and tokens from the others.
+//! The calls with which a member exchanges the usage of tenants and tokens with the others.
 
 use super::call_error::CallError;
 use super::net::PeerNet;
@@ -9,6 +9,8 @@ use std::time::Duration;
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// Below the 5 s for which `holdfastctl` waits by default.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A client waits for this. A member that misses a login only has to hash a password.
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl PeerNet {
     /// Asks a member what these tenants use there.
@@ -39,5 +41,23 @@ impl PeerNet {
             RESPONSE_TIMEOUT,
         )
         .await
+    }
+
+    /// Tells a member that a login has yielded `token`.
+    ///
+    /// # Errors
+    /// As for [`Self::usage`].
+    pub async fn report_login(
+        &self,
+        to: u64,
+        token: pb::ExtendedToken,
+    ) -> Result<pb::LoginResponse, CallError> {
+        let request = pb::LoginRequest {
+            hello: Some(self.shared.me.hello(to)),
+            token: Some(token),
+        };
+        let no_connection = tokio::time::sleep(CONNECTION_TIMEOUT);
+        self.call_unless(no_connection, to, "Login", &request, LOGIN_TIMEOUT)
+            .await
     }
 }

@@ -5,9 +5,9 @@
 //! these extensions, because a client's next connection may lead to another member. Nothing is
 //! stored.
 //!
-//! A token's entry also has a proof of the password of its login. Go's clients log in again for
-//! each stream, all at once when a member stops, and send their token along. Hashing all their
-//! passwords could take longer than the TTL of their leases.
+//! While a user has a token, members also share a proof of its password. Go's clients log in again
+//! for each stream, on any member, and all at once when one stops. Hashing all their passwords could
+//! take longer than the TTL of their leases.
 
 use aws_lc_rs::{digest, hmac};
 use holdfast_auth::PasswordHash;
@@ -15,7 +15,7 @@ use holdfast_auth::token::Claims;
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +43,9 @@ impl ExtendedBy {
     }
 }
 
+/// A tenant, and the id of one of its users.
+type Holder = (TenantId, u64);
+
 /// Identifies a token on all members. A collision would need two signed tokens of one user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TokenId {
@@ -61,23 +64,22 @@ impl TokenId {
         let hash = first_64_bits(digest.as_ref());
         TokenId { tenant, user, hash }
     }
+
+    fn holder(self) -> Holder {
+        (self.tenant, self.user)
+    }
 }
 
-/// Shows that a password matches a stored hash. It is a MAC with a token as its key, so only the
-/// token's holder could test guesses against it.
+/// Shows that a password matches a stored hash, without the cost of that hash. Only members' memory
+/// may hold it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordProof(pub u64);
 
 impl PasswordProof {
-    /// What the entry of `token` has if a login with this password and hash has yielded it.
-    pub fn new(token: &str, stored: &PasswordHash, password: &[u8]) -> PasswordProof {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
-        let mut context = hmac::Context::with_key(&key);
-        // No hash contains the separator.
-        for part in [stored.as_str().as_bytes(), &[0], password] {
-            context.update(part);
-        }
-        PasswordProof(first_64_bits(context.sign().as_ref()))
+    /// The proof that members have if a login has shown that `password` matches `stored`.
+    pub fn new(stored: &PasswordHash, password: &[u8]) -> PasswordProof {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, stored.as_str().as_bytes());
+        PasswordProof(first_64_bits(hmac::sign(&key, password).as_ref()))
     }
 }
 
@@ -92,22 +94,39 @@ pub struct TokenInUse {
     pub id: TokenId,
     /// How long it stays valid without a further use.
     pub remaining_seconds: u64,
-    /// `None` if the sender has not learned of its login.
+    /// Of its user's password. `None` if the sender has not learned of a login.
     pub proof: Option<PasswordProof>,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Entry {
-    /// In seconds since 1970.
-    expires_at: u64,
-    proof: Option<PasswordProof>,
+#[derive(Default)]
+struct Known {
+    /// When each token expires, in seconds since 1970.
+    expiries: HashMap<TokenId, u64>,
+    /// Only of users that have a token in `expiries`.
+    proofs: HashMap<Holder, PasswordProof>,
+}
+
+impl Known {
+    fn extend(&mut self, id: TokenId, expires_at: u64) {
+        if self.expiries.len() >= TOKENS_MAX && !self.expiries.contains_key(&id) {
+            make_room(&mut self.expiries);
+            self.remove_unused_proofs();
+        }
+        let known = self.expiries.entry(id).or_default();
+        *known = expires_at.max(*known);
+    }
+
+    fn remove_unused_proofs(&mut self) {
+        let holders: HashSet<Holder> = self.expiries.keys().map(|id| id.holder()).collect();
+        self.proofs.retain(|holder, _| holders.contains(holder));
+    }
 }
 
 /// The tokens that were recently issued or extended.
 pub struct TokenUses {
     rule: ExtendedBy,
     ttl: Duration,
-    entries: Mutex<HashMap<TokenId, Entry>>,
+    known: Mutex<Known>,
 }
 
 impl TokenUses {
@@ -116,7 +135,7 @@ impl TokenUses {
         Arc::new(TokenUses {
             rule,
             ttl,
-            entries: Mutex::default(),
+            known: Mutex::default(),
         })
     }
 
@@ -148,24 +167,26 @@ impl TokenUses {
         }
     }
 
-    /// Notes a login, which has yielded the token `id` with the claim `expires_at`.
-    pub fn add_login(&self, id: TokenId, expires_at: u64, proof: PasswordProof) {
-        self.extend(id, expires_at, Some(proof));
+    /// Notes a login on any member, which has yielded the token `id`. Returns whether the proof is
+    /// new to this member.
+    pub fn add_login(&self, id: TokenId, expires_at: u64, proof: PasswordProof) -> bool {
+        let mut known = self.known.lock();
+        known.extend(id, expires_at);
+        known.proofs.insert(id.holder(), proof) != Some(proof)
     }
 
-    /// Whether the login of the token `id` had this proof.
-    pub fn has_proof(&self, id: TokenId, proof: PasswordProof) -> bool {
-        let entry = self.entries.lock().get(&id).copied();
-        entry.unwrap_or_default().proof == Some(proof)
+    /// Whether the latest known login of a user had this proof.
+    pub fn has_proof(&self, holder: Holder, proof: PasswordProof) -> bool {
+        self.known.lock().proofs.get(&holder) == Some(&proof)
     }
 
     /// All known tokens at `now`.
     pub fn export(&self, now: u64) -> Vec<TokenInUse> {
-        let entries = self.entries.lock();
-        let tokens = entries.iter().map(|(id, entry)| TokenInUse {
+        let known = self.known.lock();
+        let tokens = known.expiries.iter().map(|(id, expires_at)| TokenInUse {
             id: *id,
-            remaining_seconds: entry.expires_at.saturating_sub(now),
-            proof: entry.proof,
+            remaining_seconds: expires_at.saturating_sub(now),
+            proof: known.proofs.get(&id.holder()).copied(),
         });
         tokens.collect()
     }
@@ -175,33 +196,32 @@ impl TokenUses {
         for token in tokens {
             // Rounded down. Otherwise two members could extend an unused token by their exchanges.
             let seconds = token.remaining_seconds.min(self.ttl.as_secs());
-            if seconds > 1 {
-                self.extend(token.id, requested_at + seconds - 1, token.proof);
+            if seconds <= 1 {
+                continue;
+            }
+            let mut known = self.known.lock();
+            known.extend(token.id, requested_at + seconds - 1);
+            // The sender may not know of a newer password, so only a login replaces a proof.
+            if let Some(proof) = token.proof {
+                known.proofs.entry(token.id.holder()).or_insert(proof);
             }
         }
     }
 
-    fn extend(&self, id: TokenId, expires_at: u64, proof: Option<PasswordProof>) {
-        let mut entries = self.entries.lock();
-        if entries.len() >= TOKENS_MAX && !entries.contains_key(&id) {
-            make_room(&mut entries);
-        }
-        let entry = entries.entry(id).or_default();
-        entry.expires_at = entry.expires_at.max(expires_at);
-        entry.proof = entry.proof.or(proof);
-    }
-
     /// Removes expired tokens.
     pub(crate) fn remove_expired(&self, now: u64) {
-        self.entries
-            .lock()
-            .retain(|_, entry| entry.expires_at > now);
+        let mut known = self.known.lock();
+        let count_before = known.expiries.len();
+        known.expiries.retain(|_, expires_at| *expires_at > now);
+        if known.expiries.len() < count_before {
+            known.remove_unused_proofs();
+        }
     }
 }
 
 /// Evicts a sixteenth of the tokens: from the tenants that have most, there from the users that
 /// have most, and there those that expire first.
-fn make_room(entries: &mut HashMap<TokenId, Entry>) {
+fn make_room(entries: &mut HashMap<TokenId, u64>) {
     /// Numbers each token within its group, in the present order.
     fn rank<G: PartialEq>(tokens: &mut [(usize, TokenId)], group: fn(&TokenId) -> G) {
         for of_group in tokens.chunk_by_mut(|one, next| group(&one.1) == group(&next.1)) {
@@ -211,8 +231,8 @@ fn make_room(entries: &mut HashMap<TokenId, Entry>) {
         }
     }
     let mut tokens = Vec::from_iter(entries.keys().map(|id| (0, *id)));
-    tokens.sort_by_cached_key(|(_, id)| (id.tenant, id.user, Reverse(entries[id].expires_at)));
-    rank(&mut tokens, |id| (id.tenant, id.user));
+    tokens.sort_by_cached_key(|(_, id)| (id.tenant, id.user, Reverse(entries[id])));
+    rank(&mut tokens, |id| id.holder());
     tokens.sort_unstable_by_key(|(rank, id)| (id.tenant, *rank));
     rank(&mut tokens, |id| id.tenant);
     tokens.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
@@ -240,8 +260,8 @@ impl fmt::Debug for TokenLife {
 impl TokenLife {
     /// When the token expires without a further use.
     pub(crate) fn expires_at(&self) -> u64 {
-        let entry = self.uses.entries.lock().get(&self.id).copied();
-        let extended = entry.unwrap_or_default().expires_at.min(self.ends_at);
+        let known = self.uses.known.lock().expiries.get(&self.id).copied();
+        let extended = known.unwrap_or_default().min(self.ends_at);
         self.known_expiry
             .fetch_max(extended, Ordering::Relaxed)
             .max(extended)
@@ -264,7 +284,7 @@ impl TokenLife {
         let is_alive = self.is_alive(now);
         let expires_at = (now + self.uses.ttl.as_secs()).min(self.ends_at);
         if is_alive && self.known_expiry.fetch_max(expires_at, Ordering::Relaxed) < expires_at {
-            self.uses.extend(self.id, expires_at, None);
+            self.uses.known.lock().extend(self.id, expires_at);
         }
         is_alive
     }
@@ -349,27 +369,30 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_reaches_other_members_and_fits_only_its_token_hash_and_password() {
-        let hash = |salt| {
+    fn a_proof_fits_only_its_user_hash_and_password_and_ends_with_the_last_token() {
+        let proof = |salt, password: &[u8]| {
             let text = format!("$2a$05${salt}CCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW");
-            PasswordHash::parse(&text).unwrap()
+            PasswordProof::new(&PasswordHash::parse(&text).unwrap(), password)
         };
-        let id = |text| TokenId::new(TenantId(1), 1, text);
+        let (right, id) = (proof('C', b"right"), TokenId::new(TenantId(1), 1, "a"));
         let [a, b] = [(); 2].map(|()| uses(ExtendedBy::Streams));
-        let proof = PasswordProof::new("a", &hash('C'), b"right");
-        a.add_login(id("a"), NOW + TTL, proof);
-        // An extension neither replaces the proof nor keeps it out.
-        for member in [&a, &b] {
-            assert!(token(member, (1, 1), "a").extend_if_alive(NOW + 1));
-        }
-        b.import(a.export(NOW + 1).into_iter(), NOW + 1);
-        let fits = |text, salt, password: &[u8]| {
-            b.has_proof(id(text), PasswordProof::new(text, &hash(salt), password))
-        };
-        assert!(fits("a", 'C', b"right"));
-        assert!(!fits("a", 'C', b"wrong"));
-        assert!(!fits("a", 'D', b"right"));
-        assert!(!fits("b", 'C', b"right"));
+        assert!(a.add_login(id, NOW + TTL, right));
+        assert!(!a.add_login(id, NOW + TTL, right));
+        b.import(a.export(NOW).into_iter(), NOW);
+        assert!(b.has_proof(id.holder(), right));
+        assert!(!b.has_proof(id.holder(), proof('C', b"wrong")));
+        assert!(!b.has_proof(id.holder(), proof('D', b"right")));
+        assert!(!b.has_proof((TenantId(1), 2), right));
+        assert!(!b.has_proof((TenantId(2), 1), right));
+
+        let changed = proof('D', b"changed");
+        assert!(b.add_login(id, NOW + TTL, changed));
+        b.import(a.export(NOW).into_iter(), NOW);
+        assert!(token(&b, (1, 1), "later").extend_if_alive(NOW + 100));
+        b.remove_expired(NOW + TTL);
+        assert!(b.has_proof(id.holder(), changed));
+        b.remove_expired(NOW + 100 + TTL);
+        assert!(!b.has_proof(id.holder(), changed));
     }
 
     #[test]

@@ -96,24 +96,25 @@ async fn behind_a_long_queue_a_valid_token_does_not_replace_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_with_the_token_of_the_last_one_needs_no_hash_on_any_member() {
+async fn a_password_is_hashed_once_for_all_members_and_through_a_rolling_restart() {
     holdfast_only!();
-    let cluster = cluster_with_user(3).await;
+    let mut cluster = cluster_with_user(3).await;
     let password = password_of("u");
-    let mut token = new_token(&cluster).await;
+    let needs_no_hash = async |cluster: &Cluster, member| {
+        let hashes = || cluster.metric(member, "holdfast_password_hashing_seconds_count");
+        let (before, anyone) = (hashes().await, cluster.raw_as(member, ""));
+        anyone.authenticate("u", &password).await.unwrap();
+        assert_eq!(hashes().await, before, "m{member}");
+        wrong_password(anyone.authenticate("u", "a wrong password").await);
+    };
+    let token = new_token(&cluster).await;
     for member in [1, 2] {
-        // Members exchange tokens after each quarter of the TTL.
-        sleep(TTL / 2).await;
-        let hashes = async || {
-            cluster
-                .metric(member, "holdfast_password_hashing_seconds_count")
-                .await
-        };
-        let before = hashes().await;
-        let user = holder(&cluster, member, &token);
-        token = user.authenticate("u", &password).await.unwrap();
-        assert_eq!(hashes().await, before);
-        wrong_password(user.authenticate("u", "a wrong password").await);
+        needs_no_hash(&cluster, member).await;
+    }
+    for member in 0..3 {
+        cluster.terminate(member);
+        cluster.restart(member);
+        needs_no_hash(&cluster, member).await;
     }
 
     let root = cluster.raw(2);

@@ -165,7 +165,8 @@ async fn add_users(cluster: &Cluster, tenant: Tenant, count: usize) {
     }
 }
 
-/// After a restart, a member has no password in its cache. Go's client logs in for each stream.
+/// All clients start at once, and log in again for each stream. At the restart, the claim `exp` of
+/// their tokens has passed. On two slow cores, `HOLDFAST_BIN` must name a release build.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite clients"]
 async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_a_rolling_restart() {
@@ -188,7 +189,7 @@ async fn three_hundred_idle_clients_with_passwords_keep_their_leases_through_a_r
         .arg(format!("-user={}", user("{n}")))
         .arg(format!("-password={}", password_of(&user("{n}"))))
         .arg(format!("-ttl={}", TTL.as_secs()))
-        .args(["-interval=20s", "-stagger=130ms"]);
+        .arg("-interval=20s");
     let mut clients = GoClients::spawn(&mut command, &cluster);
     clients.wait_connected();
     tokio::time::sleep(TTL).await;

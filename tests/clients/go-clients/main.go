@@ -43,7 +43,6 @@ type options struct {
 	password  string
 	duration  time.Duration
 	interval  time.Duration
-	stagger   time.Duration
 	sync      time.Duration
 	ttl       int64
 }
@@ -71,7 +70,7 @@ func main() {
 		}
 		cancel()
 	}()
-	run(running, clients, options.stagger)
+	run(running, clients)
 	if !report.print(os.Stdout) {
 		os.Exit(1)
 	}
@@ -88,12 +87,11 @@ func newClients(options options) ([]*client, *report) {
 }
 
 // run runs all clients until the context ends, then checks that each has received all events.
-func run(running context.Context, clients []*client, stagger time.Duration) {
+func run(running context.Context, clients []*client) {
 	var connected, writing, finished sync.WaitGroup
 	connected.Add(len(clients))
 	writing.Add(len(clients))
 	for _, client := range clients {
-		time.Sleep(stagger)
 		finished.Go(func() {
 			isConnected := client.connect()
 			connected.Done()
@@ -125,7 +123,6 @@ func parse() (options, error) {
 	flag.StringVar(&options.password, "password", "", "its password; {n} becomes the number")
 	flag.DurationVar(&options.duration, "duration", time.Minute, "time after which all finish")
 	flag.DurationVar(&options.interval, "interval", time.Second, "time between writes of a client")
-	flag.DurationVar(&options.stagger, "stagger", 0, "time between the starts of two clients")
 	flag.DurationVar(&options.sync, "sync", 0, "how often odd clients ask for the members; 0: never")
 	flag.Int64Var(&options.ttl, "ttl", 15, "seconds that a lease lives without renewal")
 	flag.Parse()

@@ -135,6 +135,7 @@ fn every_call_refuses_another_protocol_version() {
             ExtendedTokensRequest,
             pb::ExtendedTokensResponse
         );
+        refused!("Login", LoginRequest, pb::LoginResponse);
         refused!("Usage", UsageRequest, pb::UsageResponse);
         refused!("Revocations", RevocationsRequest, pb::RevocationsResponse);
         refused!("Audit", AuditRequest, pb::AuditResponse);

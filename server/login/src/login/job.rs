@@ -4,7 +4,7 @@ use super::backoff::{Attempt, BackoffDecision};
 use super::failure_budget::Origin;
 use super::pool::{JobAdmission, PoolJob};
 use super::schedule::AccountPath;
-use super::{LoginError, LoginState, PasswordCheck};
+use super::{IsProven, LoginError, LoginState, PasswordCheck};
 use holdfast_auth::PasswordHash;
 use holdfast_auth::password::Hasher;
 use std::sync::Arc;
@@ -32,8 +32,7 @@ pub(super) enum Task {
         attempt: Attempt,
         /// See [`Origin::is_known`].
         is_known: bool,
-        /// See [`super::Expected::Proven`].
-        is_proven: bool,
+        is_proven: IsProven,
         stored: Option<PasswordHash>,
         /// The result, and how long to delay it.
         responder: Responder<(PasswordCheck, Duration)>,
@@ -111,7 +110,7 @@ impl PoolJob for Job {
             return Some(self);
         };
         let Some(checked) =
-            shared.lookup_cached(attempt, &self.password, stored.as_ref(), *is_proven)
+            shared.lookup_cached(attempt, &self.password, stored.as_ref(), is_proven())
         else {
             return Some(self);
         };
@@ -150,7 +149,7 @@ impl PoolJob for Job {
                 }
                 let stored = stored.as_ref();
                 if let Some(cached) =
-                    shared.lookup_cached(&attempt, &self.password, stored, is_proven)
+                    shared.lookup_cached(&attempt, &self.password, stored, is_proven())
                 {
                     let _ = responder.send(Ok(cached));
                     return false;

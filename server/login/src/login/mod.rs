@@ -11,6 +11,7 @@ mod backoff;
 mod failure_budget;
 mod job;
 mod pool;
+mod refusals;
 mod result_cache;
 mod schedule;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use pool::{Pool, PoolLimits};
 use rand::TryRng;
 use rand::rngs::SysRng;
+use refusals::Refusals;
 use result_cache::{CachedResult, ResultCache};
 use schedule::{AccountPath, ClientClass};
 use std::io;
@@ -65,14 +67,27 @@ pub struct LoginOptions {
     pub metrics: HashingMetrics,
 }
 
-/// What a password is compared with.
-pub enum Expected {
+/// A name and a password that a client presents.
+pub struct Login<'a> {
+    /// The tenant of the connection.
+    pub tenant: TenantId,
+    /// The name, which need not be that of a user.
+    pub user: &'a str,
+    /// The client's address.
+    pub source: Option<SocketAddr>,
+    /// The call carries a valid token of this user, so it does not queue behind strangers.
+    pub has_token: bool,
+    /// The password.
+    pub password: Zeroizing<Vec<u8>>,
     /// The user's hash. `None` if the user does not exist or has no password.
-    Hash(Option<PasswordHash>),
-    /// A [`crate::PasswordProof`] shows that the password is right. The back-off still applies:
-    /// otherwise a token's holder could guess without a limit.
-    Proven,
+    pub stored: Option<PasswordHash>,
+    /// Is asked when the login has its turn, and the back-off permits it. Otherwise guesses could
+    /// be compared without being counted.
+    pub is_proven: IsProven,
 }
+
+/// Whether a [`crate::PasswordProof`] shows that the password is right.
+pub type IsProven = Box<dyn Fn() -> bool + Send>;
 
 /// Result of a password check.
 #[derive(Debug)]
@@ -113,6 +128,7 @@ pub struct Logins {
     /// Verifies imported hashes. One can take a second and cannot be interrupted, so other logins
     /// must not wait for it.
     imported_pool: Pool,
+    refusals: Refusals,
     shared: Arc<LoginState>,
 }
 
@@ -200,6 +216,7 @@ impl Logins {
         Ok(Arc::new(Logins {
             pool,
             imported_pool,
+            refusals: Refusals::default(),
             shared,
         }))
     }
@@ -209,37 +226,51 @@ impl Logins {
     /// # Errors
     /// The password was not checked because of the back-off, the load or its length. If the caller
     /// is cancelled, a check that has begun is finished and counted.
-    pub async fn check(
-        &self,
-        tenant: TenantId,
-        user: &str,
-        source: Option<SocketAddr>,
-        password: Zeroizing<Vec<u8>>,
-        expected: Expected,
-    ) -> Result<PasswordCheck, LoginError> {
-        let source = Source::of(source);
-        if user.len() > NAME_BYTES_MAX {
+    pub async fn check(&self, login: Login<'_>) -> Result<PasswordCheck, LoginError> {
+        if login.user.len() > NAME_BYTES_MAX {
             return Err(self.shared.count_error(LoginError::TooLong));
         }
-        self.shared.check_length(&password)?;
-        let (attempt, is_trusted) = {
+        self.shared.check_length(&login.password)?;
+        let (attempt, is_known, decision) = {
             let backoff = self.shared.backoff.lock();
-            let (attempt, now) = (backoff.attempt(tenant, user, source), Instant::now());
+            let attempt = backoff.attempt(login.tenant, login.user, Source::of(login.source));
+            let now = Instant::now();
+            let is_known = backoff.is_known(&attempt, now);
+            (attempt, is_known, backoff.decision(&attempt, now))
+        };
+        let class = ClientClass {
+            is_trusted: is_known || login.has_token,
+            is_root: login.user == ROOT,
+        };
+        let checked = match decision {
             // Refuse a blocked attempt now, so that it takes no room in the queue. The back-off is
             // checked again when the job starts.
-            match backoff.decision(&attempt, now) {
-                BackoffDecision::Allowed | BackoffDecision::Later => {
-                    (attempt, backoff.is_known(&attempt, now))
-                }
-                BackoffDecision::Blocked(by) => {
-                    return Err(self.shared.count_error(LoginError::Blocked(by)));
-                }
+            BackoffDecision::Blocked(by) => Err(self.shared.count_error(LoginError::Blocked(by))),
+            BackoffDecision::Allowed | BackoffDecision::Later => {
+                self.check_in_turn(login, attempt, is_known, class).await
             }
         };
-        let (stored, is_proven) = match expected {
-            Expected::Hash(stored) => (stored, false),
-            Expected::Proven => (None, true),
-        };
+        if let Ok(PasswordCheck::Wrong) | Err(LoginError::Blocked(_) | LoginError::Busy) = checked {
+            self.refusals.wait_for_turn((attempt.tenant, class)).await;
+        }
+        checked
+    }
+
+    /// Queues a login in the pool for its kind of hash.
+    async fn check_in_turn(
+        &self,
+        login: Login<'_>,
+        attempt: Attempt,
+        is_known: bool,
+        class: ClientClass,
+    ) -> Result<PasswordCheck, LoginError> {
+        let Login {
+            tenant,
+            password,
+            stored,
+            is_proven,
+            ..
+        } = login;
         // An upgrade computes the new hash after verifying the old one, so it needs the larger of
         // the two amounts of memory.
         let memory_bytes = match &stored {
@@ -256,15 +287,10 @@ impl Logins {
             true => &self.imported_pool,
             false => &self.pool,
         };
-        let is_root = user == ROOT;
-        let class = ClientClass {
-            is_trusted,
-            is_root,
-        };
         let account_path = AccountPath::new(tenant, class, attempt.source, attempt.user);
         let task = |responder| Task::Check {
             attempt,
-            is_known: is_trusted,
+            is_known,
             is_proven,
             stored,
             responder,

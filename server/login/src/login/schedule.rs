@@ -30,7 +30,7 @@ static ACCOUNT_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A class of a tenant's clients. Each has its own share of CPU time and its own limit in the
 /// queue.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ClientClass {
     /// The caller is authenticated, or the user logged in from this source before.
     pub(super) is_trusted: bool,

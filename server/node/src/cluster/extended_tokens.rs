@@ -10,6 +10,28 @@ use std::time::{Duration, Instant};
 /// How soon a member that has connected is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+fn to_wire(token: TokenInUse) -> ExtendedToken {
+    ExtendedToken {
+        tenant: token.id.tenant.0,
+        user_id: token.id.user,
+        hash: token.id.hash,
+        remaining_seconds: token.remaining_seconds,
+        password_proof: token.proof.map(|proof| proof.0),
+    }
+}
+
+fn from_wire(token: ExtendedToken) -> TokenInUse {
+    TokenInUse {
+        id: TokenId {
+            tenant: TenantId(token.tenant),
+            user: token.user_id,
+            hash: token.hash,
+        },
+        remaining_seconds: token.remaining_seconds,
+        proof: token.password_proof.map(PasswordProof),
+    }
+}
+
 impl Node {
     /// All extensions that this member knows, also from others, so that they outlast a rolling
     /// restart.
@@ -20,15 +42,36 @@ impl Node {
             .uses
             .iter()
             .flat_map(|uses| uses.export(unix_now()));
-        let tokens = all.map(|token| ExtendedToken {
-            tenant: token.id.tenant.0,
-            user_id: token.id.user,
-            hash: token.id.hash,
-            remaining_seconds: token.remaining_seconds,
-            password_proof: token.proof.map(|proof| proof.0),
-        });
         ExtendedTokensResponse {
-            tokens: tokens.collect(),
+            tokens: all.map(to_wire).collect(),
+        }
+    }
+
+    /// Notes a login on this member, and tells the others of a new proof. A client's next login
+    /// often follows at once, on another member.
+    pub async fn share_login(&self, id: TokenId, expires_at: u64, proof: PasswordProof) {
+        let uses = self.security.tokens.uses.as_ref();
+        if !uses.is_some_and(|uses| uses.add_login(id, expires_at, proof)) {
+            return;
+        }
+        let token = to_wire(TokenInUse {
+            id,
+            remaining_seconds: expires_at.saturating_sub(unix_now()),
+            proof: Some(proof),
+        });
+        let net = &self.cluster.net;
+        let reports = net.connected().into_iter();
+        // A member that fails gets the proof with the next exchange.
+        futures::future::join_all(reports.map(|to| net.report_login(to, token))).await;
+    }
+
+    /// Notes a login on another member.
+    pub(super) fn note_login(&self, token: ExtendedToken) {
+        let (tokens, token) = (&self.security.tokens, from_wire(token));
+        if let (Some(uses), Some(proof)) = (&tokens.uses, token.proof) {
+            // Rounded down, so that the token does not live longer here.
+            let seconds = token.remaining_seconds.min(tokens.ttl().as_secs());
+            uses.add_login(token.id, unix_now() + seconds.saturating_sub(1), proof);
         }
     }
 
@@ -52,19 +95,8 @@ impl Node {
             .await
             .into_iter()
             .flatten();
-        let tokens = responses.flat_map(|response| response.tokens).map(|token| {
-            let id = TokenId {
-                tenant: TenantId(token.tenant),
-                user: token.user_id,
-                hash: token.hash,
-            };
-            TokenInUse {
-                id,
-                remaining_seconds: token.remaining_seconds,
-                proof: token.password_proof.map(PasswordProof),
-            }
-        });
-        uses.import(tokens, requested_at);
+        let tokens = responses.flat_map(|response| response.tokens);
+        uses.import(tokens.map(from_wire), requested_at);
     }
 }
 

@@ -18,8 +18,9 @@ use holdfast_peer::{
 };
 use holdfast_proto::ServerExit;
 use holdfast_proto::peer::{
-    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, ExtendedTokensResponse,
-    QuarantinesResponse, RevocationsRequest, RevocationsResponse, UsageResponse,
+    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, ExtendedToken,
+    ExtendedTokensResponse, QuarantinesResponse, RevocationsRequest, RevocationsResponse,
+    UsageResponse,
 };
 use holdfast_replica::{member_change, security_change};
 use holdfast_state::{Command, IncomingState, Tenant, caller_from_bytes};
@@ -332,6 +333,10 @@ impl PeerHandler for PeerRequestHandler {
 
     fn extended_tokens(&self) -> ExtendedTokensResponse {
         self.node.extended_tokens()
+    }
+
+    fn note_login(&self, token: ExtendedToken) {
+        self.node.note_login(token);
     }
 
     fn usage(&self, tenants: Vec<u32>) -> ResponseFuture<'_, UsageResponse> {

@@ -114,6 +114,8 @@ impl<'a> AuthService<'a> {
         async move {
             self.connection.linearizable().await?;
             call.authorize(RoleOnly(RequiredRole::Any)).await?;
+            // After a start, the other members' proofs save the hashes of all clients that return.
+            self.connection.node().learn_extended_tokens().await;
             let token = self.passwords.login(call, wire).await?;
             // The login may have waited for long. Other members reject the tokens of a member that
             // was removed in the meantime.

@@ -6,8 +6,8 @@ use crate::calls::errors::refuse;
 use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, AuthError, PasswordHash, TokenEpochs, User};
 use holdfast_config::ProfileSettings;
-use holdfast_login::login::{Expected, LoginError, PasswordCheck};
-use holdfast_login::{PasswordProof, TokenId, token_of, unix_now};
+use holdfast_login::login::{IsProven, Login, LoginError, PasswordCheck};
+use holdfast_login::{AuthenticatedBy, PasswordProof, TokenId, unix_now};
 use holdfast_node::bootstrap::Identity;
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
@@ -79,20 +79,19 @@ impl<'a> Passwords<'a> {
             .map_err(login_refused)
     }
 
-    /// Whether the call carries a token that a login of `user` with this password has yielded.
-    fn is_proven(&self, call: &Call<'_>, user: &User, password: &[u8]) -> bool {
-        let token = token_of(call.metadata().as_ref());
-        let (Some(uses), Some(stored), Ok(Some(token))) =
-            (&self.security.tokens.uses, &user.password, token)
-        else {
-            return false;
+    /// Finds out whether a login on any member has shown that `user` has this password.
+    fn is_proven(&self, user: Option<&User>, password: &[u8]) -> IsProven {
+        let (Some(uses), Some(user)) = (self.security.tokens.uses.clone(), user) else {
+            return Box::new(|| false);
         };
-        let id = TokenId::new(self.tenant.id, user.id.0, token);
-        uses.has_proof(id, PasswordProof::new(token, stored, password))
+        let holder = (self.tenant.id, user.id.0);
+        let stored = user.password.as_ref();
+        let proof = stored.map(|stored| PasswordProof::new(stored, password));
+        Box::new(move || proof.is_some_and(|proof| uses.has_proof(holder, proof)))
     }
 
     /// Issues a token to `user`, whose `password` was just verified.
-    fn issue_token(
+    async fn issue_token(
         &self,
         user: &User,
         epochs: TokenEpochs,
@@ -116,13 +115,11 @@ impl<'a> Passwords<'a> {
         })?;
         // Without a signing key, logins are impossible here.
         let token = token.ok_or_else(|| refuse(Refusal::Auth(AuthError::LoginFailed)))?;
-        if let (Some(uses), Some(stored)) = (&tokens.uses, &user.password) {
+        if let Some(stored) = &user.password {
             let id = TokenId::new(self.tenant.id, user.id.0, &token);
-            uses.add_login(
-                id,
-                claims.expires_at,
-                PasswordProof::new(&token, stored, password),
-            );
+            let proof = PasswordProof::new(stored, password);
+            let node = self.connection.node();
+            node.share_login(id, claims.expires_at, proof).await;
         }
         Ok(token)
     }
@@ -143,23 +140,20 @@ impl<'a> Passwords<'a> {
             Ok(user.map(|user| (auth.epochs(&user), user)))
         };
         let user: Option<Arc<User>> = find_user()?.map(|(_, user)| user);
-        let expected = match &user {
-            Some(user) if self.is_proven(call, user, &password) => Expected::Proven,
-            Some(user) => Expected::Hash(user.password.clone()),
-            None => Expected::Hash(None),
+        let login = Login {
+            tenant: self.tenant.id,
+            user: &wire.name,
+            source: self.connection.client_address,
+            has_token: call.identity().is_ok_and(|caller| {
+                caller.authenticated_by == AuthenticatedBy::Token
+                    && caller.name.as_deref() == Some(&wire.name)
+            }),
+            password: password.clone(),
+            stored: user.as_ref().and_then(|user| user.password.clone()),
+            is_proven: self.is_proven(user.as_deref(), &password),
         };
-        let checked = self
-            .security
-            .logins
-            .check(
-                self.tenant.id,
-                &wire.name,
-                self.connection.client_address,
-                password.clone(),
-                expected,
-            )
-            .await
-            .map_err(login_refused)?;
+        let checked = self.security.logins.check(login).await;
+        let checked = checked.map_err(login_refused)?;
         let (PasswordCheck::Right { upgrade }, Some(user)) = (checked, user) else {
             return Err(refuse(Refusal::Auth(AuthError::LoginFailed)));
         };
@@ -185,7 +179,7 @@ impl<'a> Passwords<'a> {
                 if current.id == user.id && current.credential == user.credential =>
             {
                 self.connection.move_to_user(&current);
-                self.issue_token(&current, epochs, &password)
+                self.issue_token(&current, epochs, &password).await
             }
             _ => Err(refuse(Refusal::Auth(AuthError::LoginFailed))),
         }

@@ -58,6 +58,19 @@ fn hash_time_min() -> Duration {
     (0..3).map(cpu_time).min().unwrap() / 4
 }
 
+/// A login of a stranger at address number `source`.
+fn login<'a>(user: &'a str, source: u32, text: &str, stored: Option<PasswordHash>) -> Login<'a> {
+    Login {
+        tenant: TenantId::DEFAULT,
+        user,
+        source: Some(address(source)),
+        has_token: false,
+        password: text.as_bytes().to_vec().into(),
+        stored,
+        is_proven: Box::new(|| false),
+    }
+}
+
 /// Logs in with the password `text` from address number `source`. Returns whether it is right.
 async fn try_password(
     logins: &Logins,
@@ -66,15 +79,7 @@ async fn try_password(
     text: &str,
     stored: Option<PasswordHash>,
 ) -> Result<bool, LoginError> {
-    let peer = Some(address(source));
-    let password = text.as_bytes().to_vec();
-    let checked = logins.check(
-        TenantId::DEFAULT,
-        user,
-        peer,
-        password.into(),
-        Expected::Hash(stored),
-    );
+    let checked = logins.check(login(user, source, text, stored));
     checked
         .await
         .map(|checked| matches!(checked, PasswordCheck::Right { .. }))
@@ -116,8 +121,10 @@ async fn only_the_stored_password_is_accepted() {
 async fn a_proven_password_needs_no_hash_but_obeys_the_back_off() {
     let logins = logins();
     let proven = || {
-        let (source, password) = (Some(address(1)), b"right".to_vec().into());
-        logins.check(TenantId::DEFAULT, "ann", source, password, Expected::Proven)
+        logins.check(Login {
+            is_proven: Box::new(|| true),
+            ..login("ann", 1, "right", Some(stored()))
+        })
     };
     assert!(matches!(proven().await, Ok(PasswordCheck::Right { .. })));
     assert_eq!(logins.stats().hashing_nanos, 0);
@@ -132,20 +139,32 @@ async fn a_proven_password_needs_no_hash_but_obeys_the_back_off() {
 }
 
 #[tokio::test]
+async fn a_login_with_a_token_does_not_wait_for_the_first_logins_from_its_address() {
+    let (logins, hash) = (logins_with(64 << 20, 1).unwrap(), Some(stored()));
+    let mut strangers = tokio::task::JoinSet::new();
+    for number in 0..40 {
+        let (logins, hash) = (logins.clone(), hash.clone());
+        let user = format!("user-{number}");
+        strangers.spawn(async move { try_password(&logins, &user, 1, "right", hash).await });
+    }
+    assert_eq!(strangers.join_next().await.unwrap().unwrap(), Ok(true));
+    let holder = logins.check(Login {
+        has_token: true,
+        ..login("ann", 1, "right", hash)
+    });
+    tokio::select! {
+        biased;
+        checked = holder => assert!(matches!(checked, Ok(PasswordCheck::Right { .. }))),
+        _ = strangers.join_all() => panic!("the holder came last"),
+    }
+}
+
+#[tokio::test]
 async fn a_successful_login_upgrades_an_imported_hash() {
     let logins = logins();
     let text = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
     let imported = PasswordHash::parse(text).unwrap();
-    let check = |password: &str| {
-        let (password, stored) = (password.as_bytes().to_vec(), Some(imported.clone()));
-        logins.check(
-            TenantId::DEFAULT,
-            "ann",
-            None,
-            password.into(),
-            Expected::Hash(stored),
-        )
-    };
+    let check = |password| logins.check(login("ann", 1, password, Some(imported.clone())));
     assert!(matches!(check("U*V").await, Ok(PasswordCheck::Wrong)));
     let Ok(PasswordCheck::Right {
         upgrade: Some(fresh),
@@ -160,20 +179,12 @@ async fn a_successful_login_upgrades_an_imported_hash() {
 #[tokio::test]
 async fn overlong_passwords_and_names_are_refused_without_hashing() {
     let logins = logins();
-    let check = |user: usize, bytes: usize| {
-        let (user, password) = ("u".repeat(user), vec![b'x'; bytes]);
-        let logins = logins.clone();
-        async move {
-            let source = Some(address(1));
-            let checked = logins.check(
-                TenantId::DEFAULT,
-                &user,
-                source,
-                password.into(),
-                Expected::Hash(None),
-            );
-            checked.await.map(|_| ())
-        }
+    let check = async |user: usize, bytes: usize| {
+        let (user, password) = ("u".repeat(user), "x".repeat(bytes));
+        logins
+            .check(login(&user, 1, &password, None))
+            .await
+            .map(drop)
     };
     assert_eq!(check(1, 10 << 20).await, Err(LoginError::TooLong));
     assert_eq!(
