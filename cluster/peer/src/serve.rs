@@ -417,17 +417,7 @@ impl InboundConnection {
                 handler.note_login(message.token.unwrap_or_default());
                 Ok(unary_response(&pb::LoginResponse {}))
             }
-            Some("Prove") => {
-                let proof: pb::Proof = read_single_message(frames).await?;
-                let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);
-                let me = &self.shared.me;
-                let channel = self.peer_identity.channel();
-                let read = me.read_proof(proof, channel, true);
-                let (hello, key) = self.refuse(from, read, None)?;
-                // Only the first proof on a connection counts.
-                self.proven.get_or_init(|| (hello.from, key));
-                Ok(unary_response(&me.prove(hello.from, channel, false)))
-            }
+            Some("Prove") => self.exchange_proofs(read_single_message(frames).await?),
             Some("Describe") => {
                 let message: pb::DescribeRequest = read_single_message(frames).await?;
                 if message.protocol != PROTOCOL_VERSION {
@@ -440,5 +430,17 @@ impl InboundConnection {
             }
             _ => serve_repair::serve(self, method, frames).await,
         }
+    }
+
+    /// Verifies the caller's proof of its key, and responds with this member's.
+    fn exchange_proofs(&self, proof: pb::Proof) -> Result<Response<Body>, Status> {
+        let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);
+        let me = &self.shared.me;
+        let channel = self.peer_identity.channel();
+        let read = me.read_proof(proof, channel, true);
+        let (hello, key) = self.refuse(from, read, None)?;
+        // Only the first proof on a connection counts.
+        self.proven.get_or_init(|| (hello.from, key));
+        Ok(unary_response(&me.prove(hello.from, channel, false)))
     }
 }
