@@ -98,7 +98,7 @@ fn extra_tests() -> Result<Command> {
 }
 
 /// Runs all parts of tier 2, also after one has failed. The ignored tests are first: they mostly
-/// wait, and leave the CPU to the lints that `.ci/run` starts beside them.
+/// wait, and leave the CPU to the lints that `.ci/run` runs beside them.
 fn run_tier_2(filters: &[&str]) -> Result {
     tools::install([&tools::NEXTEST].into_iter().chain(tools::TIER_2))?;
     let (server, mut results) = (server()?, Vec::new());

@@ -77,14 +77,8 @@ pub(crate) const SUITES: &[Suite] = &[
         about: "the ignored tests of the modules that take too long for tier 2",
         tools: &[TIER_2],
         parts: &[
-            Ignored(blackbox(
-                "cluster::catchup:: cluster::force:: cluster::held_apply:: cluster::long_apply:: \
-                 damage::second_fault::",
-            )),
-            Ignored(blackbox(
-                "disk_faults::heavy_writes:: disk_faults::interrupted_start:: \
-                 disk_faults::reclaiming:: disk_faults::slow_receiver:: disk_faults::thin_volume::",
-            )),
+            Ignored(blackbox("cluster::")),
+            Ignored(blackbox("damage:: disk_faults::")),
             Ignored(blackbox(
                 "encryption::vault:: moves::backups:: moves::faults:: moves::lost_site::",
             )),
@@ -92,13 +86,15 @@ pub(crate) const SUITES: &[Suite] = &[
                 "http2::h2spec:: http2::heads:: security::peers::snapshots::",
             )),
             Ignored(blackbox(
-                "overload::expensive_requests:: tenants::large_requests:: tenants::resources::",
+                "overload::expensive_requests:: overload::watch_memory:: tenants::large_requests:: \
+                 tenants::resources:: tenants::slow_snapshots::",
             )),
             Ignored(blackbox(
                 "console::editing:: console::tenants:: console::tour::",
             )),
             Ignored(blackbox(
-                "benchmark::a_busy_ benchmark::all_ benchmark::calls_ benchmark::one_",
+                "benchmark::a_busy_ benchmark::all_ benchmark::calls_ benchmark::control_ \
+                 benchmark::one_ benchmark::the_",
             )),
             Ignored(tests(
                 "holdfast-backup",
