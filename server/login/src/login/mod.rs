@@ -75,7 +75,7 @@ pub struct Login<'a> {
     pub user: &'a str,
     /// The client's address.
     pub source: Option<SocketAddr>,
-    /// The call carries a valid token of this user, so it does not queue behind strangers.
+    /// The call carries a valid token of this user, so it does not wait for first logins.
     pub has_token: bool,
     /// The password.
     pub password: Zeroizing<Vec<u8>>,

@@ -58,7 +58,7 @@ fn hash_time_min() -> Duration {
     (0..3).map(cpu_time).min().unwrap() / 4
 }
 
-/// A login of a stranger at address number `source`.
+/// A login without a token from address number `source`.
 fn login<'a>(user: &'a str, source: u32, text: &str, stored: Option<PasswordHash>) -> Login<'a> {
     Login {
         tenant: TenantId::DEFAULT,
